@@ -1,6 +1,7 @@
 //! A node's view of itself and its group.
 
 mod health;
+pub(crate) mod ranking;
 pub(crate) mod view;
 
 use std::collections::BTreeSet;

@@ -1,7 +1,11 @@
 //! Transfers leadership to another voter.
 //!
 //! openraft cannot cancel a transfer. After a transfer has begun, the old leader proposes nothing until there is a new
-//! leader. So the leader first checks that the successor stores a new entry.
+//! leader. So the leader first checks that the successor stores a new entry. [`crate::status::ranking`] chooses the successor.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -11,17 +15,21 @@ use super::membership_rules::LeaderView;
 use crate::error::ProposeError;
 use crate::machine::Priority;
 use crate::membership::MembershipError;
+use crate::status::ClusterView;
+use crate::status::ranking::Standing;
 use crate::trace::Trace;
 use crate::types::NodeId;
 
+const BACKLOG_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
 impl MembershipCoordinator {
-    /// Transfers leadership to `to`, or to the voter with the longest log. Returns the new leader. Only for the leader.
+    /// Transfers leadership to `to`, or to the best voter. Returns the new leader. Only for the leader.
     pub(super) async fn transfer(
         &self,
         to: Option<NodeId>,
         deadline: Instant,
     ) -> Result<NodeId, MembershipError> {
-        self.leading_term()?;
+        self.committed_term()?;
         if to == Some(self.identity.node) {
             return Ok(self.identity.node);
         }
@@ -30,15 +38,34 @@ impl MembershipCoordinator {
         self.wait_for_leader_after(term, deadline).await
     }
 
-    /// Tries the other voters that are healthy and have space, until one takes over. `why` is for the log.
+    /// Runs for the life of the node. A voter with a backlog is elected if only it has the whole log. It then passes the
+    /// log on, and the leadership with it. A leader can also become slow later.
+    pub(crate) async fn hand_over_with_backlog(self: Arc<Self>) {
+        loop {
+            sleep(BACKLOG_CHECK_INTERVAL).await;
+            if self.committed_term().is_ok() && self.view().has_backlog(self.identity.node) {
+                let why = "this node applies entries later than the others";
+                self.transfer_to_working_voter(why).await;
+            }
+        }
+    }
+
+    /// Like [`Self::leading_term`], but the first entry of the term need not be applied.
+    fn committed_term(&self) -> Result<u64, MembershipError> {
+        let leads = self.leader() == Some(self.identity.node);
+        let metrics = self.router.metrics.borrow_watched();
+        let committed = metrics.local_committed.map(|last| last.leader_id.term);
+        committed
+            .filter(|term| leads && metrics.state.is_leader() && *term == metrics.current_term)
+            .ok_or(MembershipError::NoLeader)
+    }
+
+    /// Tries the other voters that are healthy and have space, the best first, until one takes over. `why` is for the log.
     pub(super) async fn transfer_to_working_voter(&self, why: &str) {
-        let view = self.view();
-        let can_lead = |node: &NodeId| {
-            *node != self.identity.node
-                && view.status.membership.is_voter(*node)
-                && !view.reports[node].progress.low_on_space
-        };
-        for voter in view.working().into_iter().filter(can_lead) {
+        let mut candidates = self.view().candidates();
+        candidates
+            .retain(|(standing, it)| *standing <= Standing::Distant && *it != self.identity.node);
+        for (_, voter) in candidates {
             let deadline = Instant::now() + self.timing().handover_timeout;
             match self.transfer(Some(voter), deadline).await {
                 Ok(leader) => {
@@ -58,19 +85,43 @@ impl MembershipCoordinator {
         to: Option<NodeId>,
         deadline: Instant,
     ) -> Result<u64, MembershipError> {
-        let (mut group, view) = (self.leader_view(), self.view());
-        group.heard.retain(|node| view.sickness(*node).is_none());
-        group.successor(to)?;
+        let mut view = self.view();
+        let are_all_healthy = LeaderView::new(&view).heard.is_subset(&view.working());
+        if !are_all_healthy && healthy_group(&view).successor(to).is_err() {
+            // A member that has just returned may have caught up since its last report.
+            view = self.fresh_view(self.timing().quick_question_timeout).await;
+        }
+        let group = healthy_group(&view);
+        let best = group.standings.get(&group.successor(to)?);
+        // In an idle cluster, only a new entry shows that a disk has begun to hang. Of equal voters, the first to store it
+        // will do.
+        let has_successor = |storing: &LeaderView| {
+            (storing.successor(to)).is_ok_and(|it| group.standings.get(&it) <= best)
+        };
         let last_before = self.router.metrics.borrow_watched().last_log_index;
-        self.commit_last_entry(deadline).await?;
-        // In an idle cluster, only a new entry shows that a disk has begun to hang. The first voter to store it will do.
-        let has_successor = |storing: &LeaderView| storing.successor(to).is_ok();
         let limit = self.dialer.timing.for_all_members().commit_timeout;
         let storing = self.wait_until_stored(&group, last_before, limit, deadline, has_successor);
-        let successor = storing.await.successor(to)?;
+        let storing = if view.has_backlog(self.identity.node) {
+            // This node would apply the entry too late, and its state is too old for a last command.
+            let append = async {
+                match self.commit_empty_entry(deadline).await {
+                    Ok(()) => pending().await,
+                    Err(error) => error,
+                }
+            };
+            tokio::select! {
+                biased;
+                error = append => return Err(error),
+                storing = storing => storing,
+            }
+        } else {
+            self.commit_last_entry(deadline).await?;
+            storing.await
+        };
+        let successor = storing.successor(to)?;
         // The leader or the membership may have changed meanwhile.
-        let term = self.leading_term()?;
-        self.leader_view().successor(Some(successor))?;
+        let term = self.committed_term()?;
+        LeaderView::new(&self.view()).successor(Some(successor))?;
         tracing::info!(%successor, "transferring leadership");
         self.liveness.record_handover(successor);
         self.raft
@@ -180,4 +231,11 @@ impl MembershipCoordinator {
             sleep(self.timing().decision_interval).await;
         }
     }
+}
+
+/// The members, of which only the healthy ones count as heard.
+fn healthy_group(view: &ClusterView) -> LeaderView {
+    let mut group = LeaderView::new(view);
+    group.heard = &group.heard & &view.working();
+    group
 }

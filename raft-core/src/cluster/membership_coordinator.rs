@@ -255,21 +255,6 @@ impl MembershipCoordinator {
         free.map_err(|_| MembershipError::InProgress)
     }
 
-    pub(super) fn leader_view(&self) -> LeaderView {
-        let me = self.identity.node;
-        let status = self.status();
-        let members = status.members.iter();
-        let heard = members.clone().filter(|member| member.heard == Some(true));
-        LeaderView {
-            me,
-            heard: heard.map(|member| member.node).chain([me]).collect(),
-            lag_entries: members
-                .filter_map(|member| Some((member.node, member.lag_entries?)))
-                .collect(),
-            membership: status.membership,
-        }
-    }
-
     async fn change_as_leader(
         self: &Arc<Self>,
         change: &MembershipChange,
@@ -278,7 +263,7 @@ impl MembershipCoordinator {
     ) -> Result<Membership, MembershipError> {
         let term = self.leading_term()?;
         let changing = self.lock_for_change()?;
-        let mut group = self.leader_view();
+        let mut group = LeaderView::new(&self.view());
         let based_on = group.membership.version;
         if let (Some(expected), Some(actual)) = (expected, based_on)
             && expected != actual

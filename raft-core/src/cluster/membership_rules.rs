@@ -11,6 +11,8 @@ use crate::membership::{
     CAUGHT_UP_ENTRIES, MAX_MEMBER_TEXT_BYTES, MemberField, Membership, MembershipChange,
     MembershipError, majority_of,
 };
+use crate::status::ranking::Standing;
+use crate::status::{ClusterView, MemberStatus};
 use crate::types::{Member, NodeId};
 
 /// What the leader knows.
@@ -22,12 +24,29 @@ pub(crate) struct LeaderView {
     pub lag_entries: BTreeMap<NodeId, u64>,
     /// Members that the leader has heard from recently, itself included. Before a change, unhealthy ones are removed.
     pub heard: BTreeSet<NodeId>,
+    /// How well each member would lead.
+    pub standings: BTreeMap<NodeId, Standing>,
 }
 
 /// The change for openraft; `None` if there is nothing to change.
 pub(super) type Step = Option<ChangeMembers<NodeId, Member>>;
 
 impl LeaderView {
+    pub fn new(view: &ClusterView) -> Self {
+        let (me, members) = (view.status.node, view.status.members.iter());
+        let heard = members.clone().filter(|member| member.heard == Some(true));
+        let standing = |member: &MemberStatus| (member.node, view.standing(member.node));
+        Self {
+            me,
+            heard: heard.map(|member| member.node).chain([me]).collect(),
+            standings: members.clone().map(standing).collect(),
+            lag_entries: members
+                .filter_map(|member| Some((member.node, member.lag_entries?)))
+                .collect(),
+            membership: view.status.membership.clone(),
+        }
+    }
+
     pub fn plan(&self, change: &MembershipChange) -> Result<Step, MembershipError> {
         let membership = &self.membership;
         if !membership.committed {
@@ -99,7 +118,7 @@ impl LeaderView {
         }
     }
 
-    /// Chooses the next leader: `to`, or else the voter with the longest log. Fails if that node cannot lead now.
+    /// Chooses the next leader: `to`, or else the best voter, and of equals the one with the longest log. Fails if that node cannot lead now.
     pub fn successor(&self, to: Option<NodeId>) -> Result<NodeId, MembershipError> {
         if !self.membership.committed {
             return Err(MembershipError::InProgress);
@@ -117,7 +136,7 @@ impl LeaderView {
         voters
             .into_iter()
             .filter(ready)
-            .min_by_key(|node| self.lag_entries.get(node))
+            .min_by_key(|node| (self.standings.get(node), self.lag_entries.get(node)))
             .ok_or(MembershipError::NoSuccessor)
     }
 
@@ -242,7 +261,7 @@ mod tests {
 
     /// Each line has a group, a change, and the expected plan. In a group, the learners follow `|`. A joint group has
     /// `>` between the old and the new voters. Node 1 leads. After a node, `x` means dead, `~` lags, `-` lags a little,
-    /// and `?` has not answered yet. `!` marks a membership that is not committed.
+    /// `^` is distant, and `?` has not answered yet. `!` marks a membership that is not committed.
     const PLANS: &str = "
         # A learner that has caught up gets a vote.
         1 2 3 | 4         : promote 4   : ReplaceAllVoters 1 2 3 4
@@ -282,7 +301,9 @@ mod tests {
         1 2 3 | 4 !       : finish      : InProgress
         1 2 3 | 4 !       : promote 4   : InProgress
         1 2 3 | 4 !       : successor   : InProgress
-        # The successor of the leader is the voter with the longest log.
+        # The successor of the leader is the best voter, and of equals the one with the longest log.
+        1 2- 3^ | 4       : successor   : NodeId 2
+        1 2x 3^ | 4       : successor   : NodeId 3
         1 2- 3 | 4        : successor   : NodeId 3
         1 2- 3 | 4        : successor 2 : NodeId 2
         1 2~ 3x           : successor   : NoSuccessor
@@ -291,7 +312,9 @@ mod tests {
         1 2 3x            : successor 3 : Silent 3";
 
     fn id(word: &str) -> NodeId {
-        word.trim_end_matches(['x', '~', '-', '?']).parse().unwrap()
+        word.trim_end_matches(['x', '~', '-', '?', '^'])
+            .parse()
+            .unwrap()
     }
 
     fn member(node: NodeId) -> Member {
@@ -319,8 +342,13 @@ mod tests {
             Some('-') => 5,
             _ => 0,
         };
+        let standing = |word: &str| match word.chars().last() {
+            Some('^') => Standing::Distant,
+            _ => Standing::Ready,
+        };
         LeaderView {
             me: NodeId(1),
+            standings: all.clone().map(|it| (id(it), standing(it))).collect(),
             lag_entries: answered.map(|word| (id(word), lag(word))).collect(),
             heard: alive.map(id).collect(),
             membership: Membership {

@@ -104,7 +104,9 @@ impl PeerRequests {
         let reply = match request {
             Request::Vote(request) => answer_vote(raft, liveness, request).await.map(Reply::Vote),
             Request::PreVote(request) => {
-                let answer = answer_pre_vote(raft, liveness, request, self.log.last_log_id());
+                let (last_log_id, view) = (self.log.last_log_id(), self.coordinator.view());
+                let health = &self.coordinator.health;
+                let answer = answer_pre_vote(raft, liveness, request, last_log_id, health, &view);
                 answer.await.map(Reply::Vote)
             }
             Request::TransferLeader(request) => {

@@ -4,7 +4,8 @@
 //! |---|---|
 //! | sends heartbeats | it leads, after each heartbeat interval |
 //! | probes its leader | the leader has missed three heartbeats, or has closed a connection |
-//! | runs for election | its leader's lease has ended, or the probe has found the leader gone. Voters take turns, distant ones last, and wait for a running election or handover |
+//! | runs for election | its leader's lease has ended, or the probe has found the leader gone. Voters take turns by their [rank](crate::status::ranking), and wait for a running election or handover |
+//! | rejects a candidate | its leader's lease runs. Also for a while, if the candidate has a backlog and a much better voter can win |
 //! | steps down | it leads, and is unhealthy while the others can take over, or only a minority answers it |
 //! | calls a member lost | it leads a majority, and the member has been silent for a while |
 //! | reports its leader lost | it has had no leader for longer than most elections take |
@@ -64,6 +65,8 @@ pub(crate) struct Follower {
     pub is_only_voter: bool,
     /// Whether another follower is much nearer to a majority.
     pub is_distant: bool,
+    /// Whether it has a backlog, and another voter would be a much better leader.
+    pub is_outranked: bool,
     /// Whether a near candidate needs the vote of a distant follower.
     pub needs_distant_voter: bool,
     /// Its term, if it knows no winner of that term's election.
@@ -120,6 +123,8 @@ struct Contact {
     gone_at: Option<Instant>,
     /// When this node first supported another candidate.
     yielded_at: Option<Instant>,
+    /// When this node first rejected a candidate in favour of a better one.
+    objected_at: Option<Instant>,
     /// When this node last ran for election.
     ran_at: Option<Instant>,
 }
@@ -133,6 +138,7 @@ impl Contact {
             has_probed_silence: false,
             gone_at: None,
             yielded_at: None,
+            objected_at: None,
             ran_at: None,
         }
     }
@@ -155,6 +161,8 @@ pub(crate) struct Rules {
     elected: Option<(u64, Instant)>,
     /// The last term in which this node stepped down, and when.
     stepped_down: Option<(u64, Instant)>,
+    /// Since when this leader has been too slow to apply its entries.
+    stuck_since: Option<Instant>,
     heartbeat_at: Instant,
     silent_since: BTreeMap<NodeId, Instant>,
     without_leader_since: Option<Instant>,
@@ -169,6 +177,7 @@ impl Rules {
             handover_ends_at: None,
             elected: None,
             stepped_down: None,
+            stuck_since: None,
             heartbeat_at: now,
             silent_since: BTreeMap::new(),
             without_leader_since: None,
@@ -191,6 +200,7 @@ impl Rules {
             }
             Role::Follower(follower) => {
                 self.silent_since.clear();
+                self.stuck_since = None;
                 self.follow(facts, follower, &mut decision);
                 None
             }
@@ -251,6 +261,9 @@ impl Rules {
             (None, None) => contact.at + patience,
         };
         let not_before = [
+            // The better voter gets a second attempt, even if the others cannot tell the two apart.
+            (follower.is_outranked)
+                .then(|| first + timing.plus_round_trips(timing.election_timeout.1)),
             self.handover_ends_at,
             // Its last request for pre-votes may still succeed.
             contact
@@ -279,13 +292,17 @@ impl Rules {
         let has_quorum = unanswered <= timing.leader_tasks_timeout;
         decision.leading_term = (leader.is_ready && has_quorum).then_some(term);
 
+        // A leader that is only slow to apply can transfer its leadership, which interrupts the writes for less time.
+        let is_stuck = leader.step_down_reason == Some(Sickness::Stuck);
+        self.stuck_since = is_stuck.then(|| self.stuck_since.unwrap_or(now));
+        let may_transfer = (self.stuck_since).is_some_and(|at| now - at < timing.handover_timeout);
         let may_step_down = |pause: Duration| {
             self.stepped_down
                 .is_none_or(|(of, at)| of != term || now - at >= pause)
         };
         let sickness = leader
             .step_down_reason
-            .filter(|_| unanswered <= timing.contact_timeout);
+            .filter(|_| unanswered <= timing.contact_timeout && !may_transfer);
         let gives_up = sickness.is_some() && may_step_down(timing.step_down_interval);
         // The voters that still hear this leader reject candidates, and the others may need their votes. It is silent
         // for half of the time, in case its quorum comes back.
@@ -356,6 +373,13 @@ impl Rules {
     /// `timing` has the limits for the successor.
     pub fn record_handover(&mut self, now: Instant, timing: Timing) {
         self.handover_ends_at = Some(now + timing.lease_on_leader);
+    }
+
+    /// Whether to reject a candidate because a much better voter can win. That voter may fail to, so the objection ends
+    /// after the time for two of its attempts.
+    pub fn objects(&mut self, now: Instant, timing: Timing) -> bool {
+        let since = *self.contact.objected_at.get_or_insert(now);
+        now - since < timing.plus_delays(2 * timing.election_timeout.1)
     }
 
     pub fn record_pre_vote(&mut self, now: Instant) {

@@ -26,6 +26,7 @@ use crate::consensus::apply::Applier;
 use crate::membership::majority_of;
 use crate::network::Silence;
 use crate::simulated_host::random;
+use crate::status::ranking::Standing;
 use crate::status::{ClusterView, Metrics};
 use crate::types::{NodeId, TypeConfig};
 
@@ -115,11 +116,7 @@ impl LivenessTask {
         Facts {
             role: match quorum(metrics) {
                 Some(quorum) => Role::Leader(self.facts_of_leader(metrics, quorum)),
-                None => Role::Follower(facts_of_follower(
-                    metrics,
-                    &self.health.distant_voters(),
-                    patience,
-                )),
+                None => Role::Follower(facts_of_follower(metrics, &(self.view)(), patience)),
             },
             can_serve: self.health.can_serve(),
             timing: self.liveness.timing.get(),
@@ -233,20 +230,16 @@ impl LivenessTask {
     }
 }
 
-fn facts_of_follower(
-    metrics: &Metrics,
-    distant: &BTreeSet<NodeId>,
-    patience: Duration,
-) -> Follower {
+fn facts_of_follower(metrics: &Metrics, view: &ClusterView, patience: Duration) -> Follower {
     let me = metrics.id;
     let voters = || metrics.membership_config.membership().voter_ids();
     let followers = voters().filter(|it| *it == me || Some(*it) != metrics.current_leader);
-    let mut followers = Vec::from_iter(followers);
-    followers.sort_by_key(|voter| distant.contains(voter));
-    let near = followers.partition_point(|voter| !distant.contains(voter));
+    let followers = view.rank(followers);
+    let is_distant = |(standing, _): &&(Standing, NodeId)| *standing == Standing::Distant;
+    let near = followers.len() - followers.iter().filter(is_distant).count();
     // A voter whose removal is not committed may be the only one with the longest log.
     let mut committed = metrics.committed_membership_config.membership().voter_ids();
-    let turn = followers.iter().position(|voter| *voter == me);
+    let turn = followers.iter().position(|(_, voter)| *voter == me);
     let turn = turn.or_else(|| committed.any(|voter| voter == me).then(|| voters().count()));
     let is_only_voter = voters().eq([me]);
     // The only voter has nobody to wait for when it starts.
@@ -255,7 +248,8 @@ fn facts_of_follower(
     Follower {
         turn: turn.map(|turn| turn as u32),
         is_only_voter,
-        is_distant: distant.contains(&me),
+        is_distant: view.standing(me) == Standing::Distant,
+        is_outranked: view.is_outranked(me),
         needs_distant_voter: near < followers.len() && near < majority_of(voters().count()),
         open_election: is_open.then_some(metrics.current_term),
         patience,

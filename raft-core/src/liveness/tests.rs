@@ -23,6 +23,7 @@ const CONTACT_TIMEOUT: u64 = 1_000;
 const LEADER_TASKS_TIMEOUT: u64 = 1_000;
 const MEMBER_LOSS_GRACE: u64 = 1_000;
 const LEADER_LOSS_GRACE: u64 = 400;
+const HANDOVER_TIMEOUT: u64 = 3_000;
 const STEP_DOWN_DURATION: u64 = 8 * ELECTION_MAX;
 const STEP_DOWN_INTERVAL: u64 = 10 * STEP_DOWN_DURATION;
 
@@ -52,11 +53,13 @@ enum Event {
     Turn(Option<u32>),
     IsOnlyVoter,
     IsDistant,
+    IsOutranked,
     NeedsDistantVoter,
     // On a leader.
     QuorumAnswers(bool),
     Applies,
     DiskHangs,
+    IsStuck,
     MemberFallsSilent,
     HearsOnly(usize),
 }
@@ -70,6 +73,7 @@ fn follower() -> Role {
         turn: Some(0),
         is_only_voter: false,
         is_distant: false,
+        is_outranked: false,
         needs_distant_voter: false,
         open_election: None,
         patience: ms(PATIENCE),
@@ -122,10 +126,12 @@ fn play(role: Role, story: Story, is_wanted: impl Fn(&Decision) -> bool) -> Vec<
                 (Turn(turn), Role::Follower(it)) => it.turn = turn,
                 (IsOnlyVoter, Role::Follower(it)) => it.is_only_voter = true,
                 (IsDistant, Role::Follower(it)) => it.is_distant = true,
+                (IsOutranked, Role::Follower(it)) => it.is_outranked = true,
                 (NeedsDistantVoter, Role::Follower(it)) => it.needs_distant_voter = true,
                 (QuorumAnswers(answers), _) => is_answered = answers,
                 (Applies, Role::Leader(it)) => it.is_ready = true,
                 (DiskHangs, Role::Leader(it)) => it.step_down_reason = Some(Sickness::DiskHangs),
+                (IsStuck, Role::Leader(it)) => it.step_down_reason = Some(Sickness::Stuck),
                 (MemberFallsSilent, Role::Leader(it)) => it.silent_members = [NodeId(2)].into(),
                 (HearsOnly(others), Role::Leader(it)) => {
                     (it.hears_majority, it.hears_another_voter) = (others > 1, others > 0)
@@ -212,6 +218,27 @@ fn voter_waits_only_for_its_turn_if_the_leader_is_gone() {
 
 #[test]
 #[rustfmt::skip]
+fn voter_with_a_backlog_runs_for_election_late_but_does_run() {
+    assert_times(follower, runs_for_election, &[
+        (&[(0, IsOutranked)], &repeated(PATIENCE + ELECTION_MAX, PATIENCE)),
+        (&[(0, IsOutranked), (0, LeaderSends), (20, LeaderIsGone)], &repeated(20 + FIRST_TURN_WAIT + ELECTION_MAX, PATIENCE)),
+    ]);
+}
+
+#[test]
+fn objection_to_a_candidate_ends_and_begins_anew_with_each_leader() {
+    let (start, timing) = (Instant::now(), Timing::default());
+    let mut rules = Rules::new(start);
+    for first in [start + ms(5_000), start + ms(9_000)] {
+        let objects = |after| rules.objects(first + ms(after), timing);
+        let times = [0, 2 * ELECTION_MAX - 1, 2 * ELECTION_MAX];
+        assert_eq!(times.map(objects), [true, true, false]);
+        rules.record_leaders_message(first + ms(1_000));
+    }
+}
+
+#[test]
+#[rustfmt::skip]
 fn voter_leaves_another_candidate_time_for_its_syncs() {
     let election = PATIENCE + 4 * SYNC;
     assert_times(follower, runs_for_election, &[
@@ -248,6 +275,8 @@ fn leader_steps_down_if_it_is_unhealthy_or_holds_a_minority() {
     assert_times(leader, |it| it.actions.iter().any(|it| matches!(it, Action::StepDown { .. })), &[
         (&[(0, QuorumAnswers(true))], &[]),
         (&[(0, QuorumAnswers(true)), (100, DiskHangs)], &repeated(100, STEP_DOWN_INTERVAL)),
+        // It first tries a transfer.
+        (&[(0, QuorumAnswers(true)), (100, IsStuck)], &repeated(100 + HANDOVER_TIMEOUT, STEP_DOWN_INTERVAL)),
         // The last answer comes at 100. Without a quorum, the leader is silent for half of the time.
         (&[(0, QuorumAnswers(true)), (101, QuorumAnswers(false)), (101, HearsOnly(1))],
             &repeated(100 + past_timeout, 2 * STEP_DOWN_DURATION)),

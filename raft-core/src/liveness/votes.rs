@@ -1,5 +1,5 @@
-//! Answers candidates, and a leader that hands over. While a leader's lease runs, candidates are rejected. Otherwise term
-//! and log decide.
+//! Answers candidates, and a leader that hands over. While a leader's lease runs, candidates are rejected. A candidate
+//! with a backlog may have to wait for its pre-votes. Otherwise term and log decide.
 
 use futures::future::join_all;
 use openraft::Raft;
@@ -9,8 +9,10 @@ use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse, VoteResponse
 use tokio::time::{Instant, timeout};
 
 use super::Liveness;
+use super::health::HealthWatch;
 use crate::consensus::apply::Applier;
 use crate::network::{PeerLinks, Request, VoteRequest};
+use crate::status::ClusterView;
 use crate::types::{LogId, TypeConfig, Vote};
 
 type Answer = Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>>;
@@ -21,11 +23,20 @@ pub(crate) async fn answer_pre_vote(
     liveness: &Liveness,
     request: VoteRequest,
     last_log_id: Option<LogId>,
+    health: &HealthWatch,
+    view: &ClusterView,
 ) -> Answer {
     let vote = raft.with_raft_state(|state| *state.vote_ref()).await?;
+    let objects = || {
+        let candidate = request.vote.leader_id().voted_for;
+        let candidate = (health.standing(view, candidate), candidate);
+        view.can_better_voter_win(candidate, request.last_log_id.map(|last| last.index))
+            && (liveness.rules.lock()).objects(Instant::now(), liveness.timing.get())
+    };
     let is_granted = !liveness.is_in_lease(&raft.metrics().borrow_watched())
         && request.last_log_id >= last_log_id
-        && request.vote >= vote;
+        && request.vote >= vote
+        && !objects();
     if is_granted {
         liveness.rules.lock().record_pre_vote(Instant::now());
     }

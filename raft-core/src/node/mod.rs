@@ -555,8 +555,8 @@ impl RaftNode {
         Box::pin(coordinator.request_change(change, expected, deadline.into()))
     }
 
-    /// Transfers the leadership to `to`, or to the voter with the longest log if `to` is `None`. Returns the new
-    /// leader. Works on any node. The old leader first commits the command of
+    /// Transfers the leadership to `to`, or if that is `None` to the best voter by backlog and distance. Returns the
+    /// new leader. Works on any node. The old leader first commits the command of
     /// [`StateMachine::before_handover`](crate::StateMachine::before_handover).
     ///
     /// # Errors

@@ -35,8 +35,8 @@ use crate::storage::snapshots::SnapshotData;
 use crate::types::{Member, NodeId, NodeIdentity, TypeConfig};
 
 const READ_QUEUE: usize = 4096;
-/// If more commits wait for the state machine, openraft's main loop waits too, and sends no heartbeats. On a leader,
-/// `Config::max_in_flight_proposals` keeps the number far below this.
+/// If more commits wait for the state machine, openraft's main loop waits too, and the node neither stores entries
+/// nor votes nor sends heartbeats. On a leader, `Config::max_in_flight_proposals` keeps the number far below this.
 const COMMITS_DURING_A_SLOW_BATCH: u64 = 1 << 20;
 /// How often a restored node checks whether the membership has its addresses.
 const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_millis(10);
@@ -248,10 +248,8 @@ async fn start_raft(
     let mut config = config.to_openraft(&identity.cluster.to_string())?;
     turn_off_timer(&mut config, applier.timing.get());
     let mut log = log.clone();
-    if applier.store().is_some() {
-        log.omits_commands_to_apply = true;
-        config.state_machine_channel_size = Some(COMMITS_DURING_A_SLOW_BATCH);
-    }
+    log.omits_commands_to_apply = applier.store().is_some();
+    config.state_machine_channel_size = Some(COMMITS_DURING_A_SLOW_BATCH);
     let machine_failure = applier.failure.clone();
     let explain = |error: RaftError<TypeConfig, ConfigError>| match machine_failure.get() {
         Some(failure) => StartError::Failed(NodeFailure::Machine(failure.clone())),

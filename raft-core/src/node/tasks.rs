@@ -132,6 +132,8 @@ impl Tasks {
                     self.store.clone(),
                 ),
             ),
+            // Hands over the leadership while this node is slow to apply its entries.
+            task("backlog", coordinator().hand_over_with_backlog()),
             // Exports the node's state as metrics, and logs its changes.
             task(
                 "gauges",

@@ -20,7 +20,8 @@ pub struct Health {
     pub log_hangs: bool,
     /// Whether a write or sync of a snapshot has stalled, or a machine on disk has failed to copy its state.
     pub snapshot_hangs: bool,
-    /// Whether the node knows of committed entries, and has stalled in receiving or applying them.
+    /// Whether the node knows of committed entries, and has stalled in receiving or applying them. Also set while it applies
+    /// them more than a second later than another member.
     pub is_stuck: bool,
     /// Whether the node is the leader and a quorum responds to it, but its commits have stalled.
     pub commits_nothing: bool,

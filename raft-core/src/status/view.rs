@@ -21,6 +21,8 @@ pub struct Report {
     pub distance: Option<Duration>,
     /// When the report arrived.
     pub at: Instant,
+    /// Set if it applies the log much later than another member: see `liveness::health::backlogs`.
+    pub(crate) backlog: Option<Duration>,
 }
 
 /// What a node knows of all members at one moment. See [`RaftNode::view`](crate::RaftNode::view).
@@ -48,6 +50,7 @@ impl ClusterView {
                 progress,
                 distance,
                 at,
+                backlog: None,
             },
         );
         Self { status, reports }
@@ -72,7 +75,20 @@ impl ClusterView {
     pub fn sickness(&self, node: NodeId) -> Option<Sickness> {
         let unknown = Health::default();
         let leader = self.leaders_health().unwrap_or(&unknown);
-        self.reports.get(&node)?.progress.sickness(node, leader)
+        let progress = &self.reports.get(&node)?.progress;
+        let backlog = if progress.committed_index > progress.applied_index {
+            Sickness::Stuck
+        } else {
+            Sickness::Behind
+        };
+        let backlog = self.has_backlog(node).then_some(backlog);
+        progress.sickness(node, leader).or(backlog)
+    }
+
+    pub(crate) fn has_backlog(&self, node: NodeId) -> bool {
+        self.reports
+            .get(&node)
+            .is_some_and(|it| it.backlog.is_some())
     }
 
     /// The members that answer and are healthy.
@@ -112,23 +128,13 @@ impl ClusterView {
         (shortest < distance.saturating_sub(DISTANCE_MARGIN) / 2).then_some(nearest)
     }
 
-    /// The followers that should let a much nearer voter run for election first.
-    pub(crate) fn distant_voters(&self) -> BTreeSet<NodeId> {
-        let mut voters = self.status.membership.goal();
-        voters.retain(|it| {
-            Some(*it) != self.status.progress.leader && self.nearer_voter(*it).is_some()
-        });
-        voters
-    }
-
     /// The sickness of the node that has this view, if the others can take over and would do better.
     pub(crate) fn step_down_reason(&self) -> Option<Sickness> {
-        let own = &self.status.progress;
+        let (me, own) = (self.status.node, &self.status.progress);
         // If a command takes long to apply, it does so on the next leader too.
-        let is_ahead = |report: &Report| report.progress.applied_index > own.applied_index;
+        let is_outrun = || self.has_backlog(me) && self.is_outranked(me);
         let would_help = |sickness: &Sickness| {
-            self.can_others_take_over()
-                && (*sickness != Sickness::Stuck || self.reports.values().any(is_ahead))
+            self.can_others_take_over() && (*sickness != Sickness::Stuck || is_outrun())
         };
         own.health.sickness().filter(would_help)
     }
@@ -163,6 +169,7 @@ impl ClusterView {
 pub(crate) mod tests {
     use super::*;
     use crate::membership::Membership;
+    use crate::status::ranking::Standing;
     use crate::status::{MemberHealth, Role};
     use crate::types::Member;
 
@@ -184,7 +191,7 @@ pub(crate) mod tests {
     }
 
     /// The view of `node`, in a healthy cluster of the nodes 1 to 3.
-    fn view_of(node: u64) -> ClusterView {
+    pub fn view_of(node: u64) -> ClusterView {
         let (nodes, at) = ([1, 2, 3].map(NodeId), Instant::now());
         let membership = Membership {
             version: None,
@@ -204,6 +211,7 @@ pub(crate) mod tests {
             progress,
             distance: None,
             at,
+            backlog: None,
         };
         ClusterView::new(
             status,
@@ -213,7 +221,7 @@ pub(crate) mod tests {
         )
     }
 
-    fn of(view: &mut ClusterView, node: u64) -> &mut NodeProgress {
+    pub fn of(view: &mut ClusterView, node: u64) -> &mut NodeProgress {
         &mut view.reports.get_mut(&NodeId(node)).unwrap().progress
     }
 
@@ -288,7 +296,8 @@ pub(crate) mod tests {
                 report.distance = ms.map(Duration::from_millis);
             }
             of(&mut view, 2).health.log_hangs = hangs;
-            let found = Vec::from_iter(view.distant_voters().iter().map(|node| node.0));
+            let is_distant = |node: &u64| view.standing(NodeId(*node)) == Standing::Distant;
+            let found = Vec::from_iter([2, 3].into_iter().filter(is_distant));
             assert_eq!(found, expected, "{distances:?} {hangs}");
         }
     }

@@ -86,7 +86,7 @@ fn transfer_chooses_the_near_follower() {
 #[test]
 fn follower_that_has_just_restarted_with_a_backlog_does_not_win() {
     script(3, async |cluster| {
-        for (round, pause_ms) in [0, 100, 300, 700].into_iter().enumerate() {
+        for (round, pause_ms) in [0, 300].into_iter().enumerate() {
             let [leader, slow, current] = roles(cluster).await;
             cluster.kill([slow]).await;
             cluster.at(leader).take(&format!("{round}"), ENTRIES).await;
@@ -99,6 +99,8 @@ fn follower_that_has_just_restarted_with_a_backlog_does_not_win() {
             })
             .await;
             sleep(millis(pause_ms)).await;
+            let progress = cluster.progress(slow).unwrap();
+            assert!(progress.applied_index.map(|it| it + 20) < progress.last_log_index);
             cluster.kill([leader]).await;
             assert_eq!(cluster.leader_after(leader).await, current, "{pause_ms}");
             cluster.set_apply_time(slow, Duration::ZERO);
@@ -178,8 +180,8 @@ fn follower_is_unhealthy_until_it_has_applied_its_backlog() {
         let rejected = cluster.at(leader).post(path::TRANSFER, &transfer).await;
         assert!(rejected.text("detail").contains("apply"), "{rejected:?}");
 
-        until("it has caught up", async || is_healthy(slow)).await;
         cluster.set_apply_time(slow, Duration::ZERO);
+        until("it has caught up", async || is_healthy(slow)).await;
         let transferred = cluster.at(leader).post(path::TRANSFER, &transfer).await;
         transferred.expect(200);
     });

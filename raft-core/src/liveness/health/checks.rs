@@ -29,6 +29,7 @@ pub(super) struct Checks<'a> {
     log: Stall<u64>,
     snapshot: Stall<u64>,
     apply: Stall<(Option<LogId>, u64, Option<u64>)>,
+    unapplied: Stall<()>,
     commit: Stall<(u64, Option<u64>)>,
     slow_frames: Stall<u64>,
     /// On the leader: whether a voter that lags has recently stored entries, or is getting a snapshot.
@@ -46,6 +47,7 @@ impl<'a> Checks<'a> {
             log: Stall::default(),
             snapshot: Stall::default(),
             apply: Stall::default(),
+            unapplied: Stall::default(),
             commit: Stall::default(),
             slow_frames: Stall::default(),
             voter_catches_up: false,
@@ -61,10 +63,11 @@ impl<'a> Checks<'a> {
         let status = &before.status;
         let leads = status.progress.leader == Some(status.node);
         let (log_hangs, snapshot_hangs) = self.check_disk();
+        let has_backlog = self.check_backlog(&metrics, &before, leads);
         let health = Health {
             log_hangs,
             snapshot_hangs: snapshot_hangs || self.watch.snapshots.has_failed_copy(),
-            is_stuck: self.check_apply(&metrics),
+            is_stuck: self.check_apply(&metrics) || has_backlog,
             commits_nothing: self.check_commits(&metrics, status, leads),
             sync_ms: status.progress.health.sync_ms,
             needed_election_timeout_ms: self.check_delay(status),
@@ -72,13 +75,14 @@ impl<'a> Checks<'a> {
         };
         log_changes(
             &health,
+            has_backlog,
             status,
             &self.watch.snapshots,
             self.voter_catches_up,
         );
         self.watch.findings.lock().health = health;
         let view = self.watch.view(self.watch.status());
-        self.watch.update_distances(&view);
+        self.watch.update_distance(&view.status);
         set_voter_gauges(&view);
         if self.watch.counts_spare_voters.load(Ordering::Relaxed) {
             set_spare_voters(&view);
@@ -144,6 +148,22 @@ impl<'a> Checks<'a> {
         stall >= self.timing.replication_timeout
     }
 
+    /// Returns whether this node has a backlog because it is slow to apply the entries that it has.
+    fn check_backlog(&mut self, metrics: &Metrics, view: &ClusterView, leads: bool) -> bool {
+        let committed_term = metrics.local_committed.map(|last| last.leader_id.term);
+        let has_leader = if leads {
+            committed_term == Some(metrics.current_term)
+        } else {
+            self.watch.liveness.leader_silent_for() < self.timing.heartbeat_timeout
+        };
+        if has_leader {
+            self.watch.findings.lock().backlogs.advance_clock(INTERVAL);
+        }
+        let has_work = metrics.local_committed > metrics.last_applied;
+        let busy_for = self.unapplied.check(has_work, (), INTERVAL);
+        busy_for >= self.timing.commit_timeout && view.has_backlog(metrics.id)
+    }
+
     /// Returns whether this node leads with a quorum, and has stalled in committing its entries. While a large entry is
     /// on its way to a voter, it has not: the next leader would have to send it again.
     fn check_commits(&mut self, metrics: &Metrics, status: &Status, leads: bool) -> bool {
@@ -201,7 +221,13 @@ impl<'a> Checks<'a> {
 }
 
 /// Writes one line when a sickness begins, and one when the last has ended.
-fn log_changes(now: &Health, status: &Status, snapshots: &SnapshotStore, voter_catches_up: bool) {
+fn log_changes(
+    now: &Health,
+    has_backlog: bool,
+    status: &Status,
+    snapshots: &SnapshotStore,
+    voter_catches_up: bool,
+) {
     let before = &status.progress.health;
     if now.log_hangs && !before.log_hangs {
         tracing::error!(
@@ -229,6 +255,11 @@ fn log_changes(now: &Health, status: &Status, snapshots: &SnapshotStore, voter_c
         if !snapshots.restoring.is_empty() {
             tracing::info!(
                 "this node rejects requests until it has restored the leader's snapshot"
+            );
+        } else if has_backlog {
+            tracing::warn!(
+                "this node applies the committed entries later than other members, and rejects requests until it has \
+                 caught up. Unless it has just started, check its disk and its CPU"
             );
         } else if status.progress.committed_index > status.progress.applied_index {
             tracing::warn!(

@@ -3,11 +3,12 @@
 //!
 //! - One loop asks the other members for their reports, and `peers` remembers the answers.
 //! - `checks` watches this node's disk and its progress. On the leader, it also watches the progress of the members.
-//! - `distances` measures how far this node is from a majority.
+//! - `distances` measures how far this node is from a majority, and `backlogs` how far each member is behind the others.
 //! - `large_packets` finds links that pass only small messages.
 //!
 //! None of this waits for the disk or for openraft's main loop, because these may be what hangs.
 
+mod backlogs;
 mod checks;
 mod distances;
 mod large_packets;
@@ -26,11 +27,13 @@ use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
+use self::backlogs::Backlogs;
 use self::checks::{Checks, INTERVAL};
 use self::distances::Distances;
 use self::peers::Peers;
 use super::Liveness;
 use crate::network::{PeerLinks, Reply, Request};
+use crate::status::ranking::Standing;
 use crate::status::{ClusterView, Health, MetricsReceiver, Status, other_members};
 use crate::storage::log::Backlog;
 use crate::storage::snapshots::SnapshotStore;
@@ -56,9 +59,9 @@ struct Findings {
     health: Health,
     peers: Peers,
     distances: Distances,
-    /// The results of the last check.
+    backlogs: Backlogs,
+    /// The result of the last check.
     distance: Option<Duration>,
-    distant_voters: BTreeSet<NodeId>,
     /// On the leader: the members whose link drops large packets.
     small_links: BTreeSet<NodeId>,
 }
@@ -67,6 +70,7 @@ impl Findings {
     fn keep_members(&mut self, members: &BTreeSet<NodeId>) {
         self.peers.keep_members(|node| members.contains(&node));
         self.distances.keep_members(|node| members.contains(&node));
+        self.backlogs.keep_members(|node| members.contains(&node));
     }
 }
 
@@ -113,11 +117,6 @@ impl HealthWatch {
         self.findings.lock().distance
     }
 
-    /// See [`ClusterView::distant_voters`].
-    pub fn distant_voters(&self) -> BTreeSet<NodeId> {
-        self.findings.lock().distant_voters.clone()
-    }
-
     /// Whether this node waits for its disk, or for a machine on disk.
     pub fn is_writing(&self) -> bool {
         let writes = [&self.log.writes, &self.snapshots.writes, &self.batches];
@@ -137,7 +136,25 @@ impl HealthWatch {
             self.timing.for_member(node).report_lifetime
         });
         let reports = self.findings.lock().peers.reports(now, max_age);
-        ClusterView::new(status, self.distance(), reports, now.into_std())
+        let mut view = ClusterView::new(status, self.distance(), reports, now.into_std());
+        let (me, applied) = (view.status.node, view.status.progress.applied_index);
+        (self.findings.lock().backlogs).record(me, applied, Duration::ZERO);
+        for (node, report) in &mut view.reports {
+            report.backlog = self.backlog(*node, true);
+        }
+        view
+    }
+
+    /// `None` if the member is behind by less than a commit may take.
+    fn backlog(&self, node: NodeId, is_responding: bool) -> Option<Duration> {
+        let backlog = self.findings.lock().backlogs.of(node, is_responding);
+        (backlog > self.timing.for_member(node).commit_timeout).then_some(backlog)
+    }
+
+    /// Like [`ClusterView::standing`], also for a candidate that has returned, and has not sent a report yet.
+    pub fn standing(&self, view: &ClusterView, candidate: NodeId) -> Standing {
+        let backlog = self.backlog(candidate, view.reports.contains_key(&candidate));
+        backlog.map_or_else(|| view.standing(candidate), Standing::Backlogged)
     }
 
     /// Like [`Self::view`], but asks all members first. Those that do not answer within `limit` are left out.
@@ -168,7 +185,11 @@ impl HealthWatch {
         let (mut findings, now) = (self.findings.lock(), Instant::now());
         match answer {
             Some((progress, distance, asked_at)) => {
-                findings.distances.record(node, now - asked_at);
+                let round_trip = now - asked_at;
+                findings.distances.record(node, round_trip);
+                findings
+                    .backlogs
+                    .record(node, progress.applied_index, round_trip);
                 findings
                     .peers
                     .record_answer(node, progress, distance, asked_at, now);
@@ -178,12 +199,11 @@ impl HealthWatch {
         (node, has_responded)
     }
 
-    fn update_distances(&self, view: &ClusterView) {
-        let (status, mut findings) = (&view.status, self.findings.lock());
+    fn update_distance(&self, status: &Status) {
+        let mut findings = self.findings.lock();
         findings.distance = findings
             .distances
             .to_majority(status.node, &status.membership.goal());
-        findings.distant_voters = view.distant_voters();
     }
 
     /// Runs for the life of the node.
@@ -203,7 +223,7 @@ impl HealthWatch {
                 Some((node, has_responded)) = questions.next() => {
                     // The first round trips follow each other at once, because the leader can fail soon after a start.
                     if has_responded && self.findings.lock().distances.needs_samples(node) {
-                        self.update_distances(&self.view(self.status()));
+                        self.update_distance(&self.status());
                         questions.push(self.ask(node));
                     } else {
                         asked.remove(&node);

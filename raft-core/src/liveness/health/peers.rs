@@ -40,6 +40,7 @@ impl Peers {
             progress,
             distance,
             at: at.into_std(),
+            backlog: None,
         };
         self.0.insert(
             node,
