@@ -35,6 +35,11 @@ pub trait SimulatedHost: Send + Sync {
         Box::pin(async {})
     }
 
+    /// How much of the disk is free, for the decision how long a log to keep.
+    fn free_bytes(&self) -> u64 {
+        u64::MAX
+    }
+
     /// The seed of one random choice.
     fn seed(&self) -> u64 {
         rand::random()

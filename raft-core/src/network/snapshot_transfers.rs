@@ -37,6 +37,12 @@ struct Transfer {
     last_active: Instant,
 }
 
+impl Transfer {
+    fn is_sending(&self) -> bool {
+        Arc::strong_count(&self.is_sending) > 1
+    }
+}
+
 /// A transfer in progress. The transfer ends when this value is dropped.
 #[derive(Debug)]
 pub(crate) struct Sending {
@@ -68,13 +74,26 @@ impl SnapshotTransfers {
             // After a large snapshot, the follower has many entries to catch up with.
             let is_step = |stored: &u64| transfer.index < *stored && Some(*stored) < snapshot;
             let step = stored_by(transfer.follower).filter(is_step);
-            if step.is_some() || Arc::strong_count(&transfer.is_sending) > 1 {
+            if step.is_some() || transfer.is_sending() {
                 transfer.index = step.unwrap_or(transfer.index);
                 transfer.last_active = Instant::now();
             }
             transfer.last_active.elapsed() < KEEP_LOG_FOR
         });
         transfers.iter().map(|transfer| transfer.index).min()
+    }
+
+    pub fn is_sending(&self) -> bool {
+        self.state.lock().transfers.iter().any(Transfer::is_sending)
+    }
+
+    /// Keeps no more entries for followers that need those up to `index`. Returns those to which a snapshot is still being
+    /// sent.
+    pub fn forget_below(&self, index: u64) -> Vec<NodeId> {
+        let transfers = &mut self.state.lock().transfers;
+        let forgotten = transfers.extract_if(.., |transfer| transfer.index < index);
+        let sending = forgotten.filter(Transfer::is_sending);
+        sending.map(|transfer| transfer.follower).collect()
     }
 
     /// Reports that the newest snapshot file is damaged.

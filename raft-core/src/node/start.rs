@@ -21,6 +21,7 @@ use crate::cluster::self_membership::{SelfMembership, State};
 use crate::config::Config;
 use crate::consensus::admission::Admission;
 use crate::consensus::apply::{Applier, Machine};
+use crate::consensus::log_retention::interruptions::{Interruptible, Interruptions};
 use crate::consensus::proposal_router::ProposalRouter;
 use crate::error::{DataFault, corrupt_data};
 use crate::failure::{NodeFailure, StartError};
@@ -139,7 +140,12 @@ async fn start_parts(
         node_stops: stops.token().clone(),
         leader_silent_for: Arc::new(move || contact.leader_silent_for()),
     };
-    let raft = start_raft(&config, opened.identity, network.clone(), &log, applier).await?;
+    let interruptions = Interruptions::default();
+    let interruptible = Interruptible {
+        network: network.clone(),
+        interruptions: interruptions.clone(),
+    };
+    let raft = start_raft(&config, opened.identity, interruptible, &log, applier).await?;
     dialer.addresses.follow(raft.metrics());
     let (contact, metrics) = (liveness.clone(), raft.metrics());
     let leads_without = move |node| {
@@ -228,6 +234,7 @@ async fn start_parts(
         snapshot_estimate,
         acceptor: opened.acceptor,
         network,
+        interruptions,
         member,
         leading_term,
         is_empty: opened.is_empty,
@@ -241,7 +248,7 @@ async fn start_parts(
 async fn start_raft(
     config: &Config,
     identity: NodeIdentity,
-    network: NetworkFactory,
+    network: Interruptible,
     log: &LogStore,
     applier: Applier,
 ) -> Result<Raft<TypeConfig, Applier>, StartError> {
@@ -268,7 +275,7 @@ async fn start_raft(
 fn new_raft<A: RaftStateMachine<TypeConfig, SnapshotData = SnapshotData>>(
     node: NodeId,
     config: openraft::Config,
-    network: NetworkFactory,
+    network: Interruptible,
     log: LogStore,
     applier: A,
 ) -> BoxFuture<'static, Result<Raft<TypeConfig, A>, RaftError<TypeConfig, ConfigError>>> {

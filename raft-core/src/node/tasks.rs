@@ -20,7 +20,9 @@ use crate::config::Config;
 use crate::consensus::apply::SnapshotEstimate;
 use crate::consensus::gauges::update_gauges;
 use crate::consensus::leader_proposer::{Proposer, QueuedProposal};
-use crate::consensus::log_retention::limit_log;
+use crate::consensus::log_retention::LogRetention;
+use crate::consensus::log_retention::interruptions::Interruptions;
+use crate::consensus::log_retention::space::SpaceGauge;
 use crate::consensus::reads::{Ask, answer_reads};
 use crate::liveness::task::LivenessTask;
 use crate::machine::Stamper;
@@ -43,6 +45,7 @@ pub(super) struct Tasks {
     pub snapshot_estimate: SnapshotEstimate,
     pub acceptor: Acceptor,
     pub network: NetworkFactory,
+    pub interruptions: Interruptions,
     pub member: SelfMembership,
     pub leading_term: watch::Sender<Option<u64>>,
     pub is_empty: bool,
@@ -57,6 +60,21 @@ impl Tasks {
         let requests = peer_requests(node, self.snapshots, self.store.clone());
         let serve = move |member| requests.clone().serve(member);
         let viewer = coordinator();
+        let retention = LogRetention {
+            raft: raft(),
+            log: node.log.clone(),
+            applied_bytes: self.applied_bytes,
+            transfers: network.transfers,
+            interruptions: self.interruptions,
+            gauge: SpaceGauge {
+                directory: config.data_directory.clone(),
+                floor_bytes: config.free_space_floor_bytes,
+                next_snapshot_bytes: self.snapshot_estimate.clone(),
+            },
+            is_on_disk: self.store.is_some(),
+            snapshot_after_bytes: config.snapshot_after_bytes,
+            keep_entries: config.keep_entries,
+        };
 
         let mut tasks = vec![
             // On the leader, turns the proposals into log entries.
@@ -70,18 +88,7 @@ impl Tasks {
                 answer_reads(raft(), network.links, self.read_queue),
             ),
             // Starts snapshots, and purges the log.
-            task(
-                "log retention",
-                limit_log(
-                    raft(),
-                    node.log.clone(),
-                    self.applied_bytes,
-                    network.transfers,
-                    node.router.admission.clone(),
-                    config.snapshot_after_bytes,
-                    config.keep_entries,
-                ),
-            ),
+            task("log retention", retention.run()),
             // Keeps a spare connection to each member.
             task("spare connections", keeper.run()),
             // Accepts the connections of peers, and serves their requests.

@@ -60,6 +60,8 @@ pub struct HostState {
     pub disk: Disk,
     /// How long the state machine needs for each entry, after the node has replayed its log.
     pub apply_time: Duration,
+    /// Whether the disk has no room for more of the log than the node itself needs.
+    pub is_short_of_space: bool,
     pub has_process: bool,
     /// Whether the address in its settings is routed to another machine, so that it only has outgoing connections.
     pub is_clone: bool,
@@ -248,6 +250,11 @@ impl SimulatedHost for NodeHost {
                 sleep(apply_time).await;
             }
         })
+    }
+
+    fn free_bytes(&self) -> u64 {
+        let is_short = self.testbed.host(self.node).is_short_of_space;
+        if is_short { 0 } else { u64::MAX }
     }
 
     fn seed(&self) -> u64 {

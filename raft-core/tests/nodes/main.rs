@@ -15,6 +15,7 @@ mod place;
 mod retry;
 mod rollback;
 mod sessions;
+mod slow_followers;
 mod small_disk;
 mod space;
 mod stamps;

@@ -257,6 +257,12 @@ impl Cluster {
         self.world.host(node).disk = disk;
     }
 
+    /// The node still accepts writes, but has no room to keep its log for a follower.
+    pub fn set_short_of_space(&self, node: usize, is_short: bool) {
+        note(format_args!("script: n{node} is short of space: {is_short}"));
+        self.world.host(node).is_short_of_space = is_short;
+    }
+
     /// Lets the node need this long to apply each entry.
     pub fn set_apply_time(&self, node: usize, time: Duration) {
         note(format_args!("script: n{node} applies an entry in {time:?}"));

@@ -14,6 +14,7 @@ mod heavy_requests;
 mod jobs;
 mod late_messages;
 mod leadership;
+mod log_retention;
 mod many_locks;
 mod membership;
 mod memory;

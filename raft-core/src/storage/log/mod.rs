@@ -11,7 +11,8 @@
 //! - `append` adds entries at the end. They are readable at once, from the `tail` in memory. The `writer` thread
 //!   collects what is queued, writes it with one sync, and then reports all these entries as durable (group commit).
 //! - `truncate_after` removes entries from the end, if a new leader has different entries at these indexes.
-//! - `purge` removes entries from the beginning, after a snapshot has covered them.
+//! - `purge` removes entries from the beginning, after a snapshot has covered them. Their space is free after RocksDB's
+//!   next compactions, or after `compact`.
 //!
 //! When a node starts, `recovery` reads the whole log, and rejects it if synced data is missing.
 //!
@@ -53,6 +54,7 @@ use openraft::type_config::TypeConfigExt;
 use openraft::{EntryPayload, LogIdOptionExt};
 use parking_lot::RwLock;
 use rocksdb::DB;
+use rocksdb::properties::{CUR_SIZE_ALL_MEM_TABLES, LIVE_SST_FILES_SIZE};
 use tokio::time::Instant;
 
 use crate::config::SyncPolicy;
@@ -70,6 +72,8 @@ use writer::{Job, Writer};
 
 /// The approximate size limit of one read for replication.
 const MAX_READ_BYTES: usize = 1 << 20;
+/// RocksDB writes a table file after this many bytes.
+pub(crate) const WRITE_BUFFER_BYTES: usize = 32 << 20;
 /// How often a closed log checks whether other tasks still use it.
 const UNUSED_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -186,6 +190,29 @@ impl LogStore {
                 }
             }
             Ok(most)
+        })
+        .await
+    }
+
+    /// The size of RocksDB's tables and write buffers. Purged entries count until they are compacted.
+    pub async fn bytes(&self) -> io::Result<u64> {
+        let log = self.shared.clone();
+        blocking(move || {
+            let read = |name| log.db.property_int_value(name).map_err(keys::storage_error);
+            let sizes = [read(LIVE_SST_FILES_SIZE)?, read(CUR_SIZE_ALL_MEM_TABLES)?];
+            Ok(sizes.into_iter().flatten().sum())
+        })
+        .await
+    }
+
+    /// Frees the space of the purged entries up to `upto`. This may rewrite all other entries.
+    pub async fn compact(&self, upto: u64) -> io::Result<()> {
+        // The purge may still be in the writer's queue.
+        self.sync().await?;
+        let log = self.shared.clone();
+        blocking(move || {
+            (log.db).compact_range(Some(keys::entry(0)), Some(keys::entry(upto)));
+            Ok(())
         })
         .await
     }

@@ -76,7 +76,7 @@ fn options() -> Options {
     options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
     options.set_paranoid_checks(true);
     options.set_max_total_wal_size(256 << 20);
-    options.set_write_buffer_size(32 << 20);
+    options.set_write_buffer_size(super::WRITE_BUFFER_BYTES);
     options.set_max_background_jobs(2);
     options.set_max_open_files(256);
     options.set_keep_log_file_num(4);
