@@ -73,7 +73,23 @@ impl Nemesis {
 
     /// Injects a fault, and returns when it is over.
     pub async fn inject(&self, fault: Fault) {
-        let node = self.choose_node(fault).await;
+        let (node, duration) = (self.choose_node(fault).await, random_duration());
+        if fault != Fault::SlowApplying {
+            return self.inject_at(fault, node, duration).await;
+        }
+        // A backlog does harm only if it lasts beyond a change of the leader.
+        let end_leader = async {
+            sleep(2 * duration).await;
+            let leader = self.world.testbed.leader();
+            if let Some(leader) = leader.filter(|it| NODES.contains(it) && chance(0.7)) {
+                let end = random::one_of(&[Fault::Kill, Fault::Stop]);
+                self.inject_at(end, leader, random_duration()).await;
+            }
+        };
+        tokio::join!(self.inject_at(fault, node, 5 * duration), end_leader);
+    }
+
+    async fn inject_at(&self, fault: Fault, node: usize, duration: Duration) {
         let troubled = match fault {
             // The leader may lose any node that is at the other end of a disturbed link.
             Fault::HoldPeerLinks
@@ -89,8 +105,6 @@ impl Nemesis {
             _ => vec![node],
         };
         let testbed = &self.world.testbed;
-        // A backlog does harm only if it lasts beyond the next change of the leader.
-        let duration = random_duration() * if fault == Fault::SlowApplying { 5 } else { 1 };
         self.running.lock().push((fault, node));
         self.excuse(&troubled, testbed.inject(fault, node, duration))
             .await;

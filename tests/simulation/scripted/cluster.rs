@@ -259,7 +259,9 @@ impl Cluster {
 
     /// The node still accepts writes, but has no room to keep its log for a follower.
     pub fn set_short_of_space(&self, node: usize, is_short: bool) {
-        note(format_args!("script: n{node} is short of space: {is_short}"));
+        note(format_args!(
+            "script: n{node} is short of space: {is_short}"
+        ));
         self.world.host(node).is_short_of_space = is_short;
     }
 
