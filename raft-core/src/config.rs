@@ -68,7 +68,7 @@ pub struct Config {
     /// If the next snapshot would leave less space than this in the data directory, a leader transfers its leadership to
     /// a voter with enough space. If there is no such voter, the leader rejects proposals of
     /// [`Priority::Normal`](crate::Priority::Normal) until the snapshot fits. After less than this space itself was
-    /// free, 1.25 times as much must be free. A snapshot that does not
+    /// free, 1.25 times as much must be free, or this much for ten seconds. A snapshot that does not
     /// fit is abandoned. Checked once a second. 0 disables the check. Default 256 MiB, which is enough for two
     /// write-ahead logs, and some time to react.
     pub free_space_floor_bytes: u64,

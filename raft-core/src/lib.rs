@@ -94,15 +94,16 @@
 /// 1. The leader sends heartbeats. For a short *lease* after each message from the leader, a follower rejects candidates.
 /// 2. If three heartbeats are missing, or the leader closes a connection, [`liveness::leader_probe`] connects to the leader's
 ///    port. If the process or machine is gone, the lease expires at once. A leader that is only busy gets the full timeout.
-/// 3. The voters run for election in turns, distant ones last, so that they rarely split the vote.
+/// 3. The voters run for election in turns, so that they rarely split the vote. [`status::ranking`] gives the order: distant
+///    voters come late, and those with a backlog of entries to apply come last.
 /// 4. A candidate first requests *pre-votes*, which change no term. So a node that is cut off cannot depose a healthy leader.
 ///    With a majority of them, it begins a new term and requests votes. [`liveness::votes`] handles both requests. A voter
 ///    grants one vote per term, and only to a candidate whose log is at least as recent as its own.
 /// 5. The winner appends an empty entry. Once it has applied that entry, it has applied everything that earlier leaders have
 ///    committed. Only then does it rebase the [`Stamper`], and append commands.
 ///
-/// A leader can also give up its role. Before it stops, or on request, [`cluster::leadership_transfer`] lets a successor run for
-/// election at once. If [`liveness::health`] finds that the leader is reachable but makes no progress, a transfer may be
+/// A leader can also give up its role. Before it stops, on request, or if it has a backlog, [`cluster::leadership_transfer`]
+/// lets a successor run for election at once. If [`liveness::health`] finds that the leader is reachable but makes no progress, a transfer may be
 /// impossible. The leader then withholds its heartbeats ([`network::silence`]), and the others elect a new one.
 ///
 /// ## The life of a copy
@@ -112,7 +113,7 @@
 /// needs purged entries gets a copy of the whole state instead:
 ///
 /// 1. [`network::snapshot_sender`] sends the copy in chunks. [`network::snapshot_transfers`] keeps the entries that follow it from
-///    being purged meanwhile, unless the leader's disk is nearly full.
+///    being purged meanwhile, until [`consensus::log_retention`] needs the space.
 /// 2. [`cluster::snapshot_receiver`] receives the chunks and verifies the copy.
 /// 3. [`consensus::apply`] replaces the follower's state, and normal replication continues. The follower's pending proposals
 ///    fail with [`ProposeError::Unknown`], because the copy may include them.
