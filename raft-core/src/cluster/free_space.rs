@@ -92,7 +92,8 @@ pub(crate) async fn watch_free_space(
             (true, false) => tracing::info!(free_bytes, "above the free-space floor again"),
             _ => {}
         }
-        // The checks pause meanwhile, because the measurement takes space. It gives up at the floor, so they miss nothing.
+        // The checks pause meanwhile, because the measurement takes space. It gives up halfway to the floor, because
+        // `restore` may still build indexes after its last read.
         // But a node that is about to be low must not keep accepting work for that long.
         if let Some(measurements) = &mut measurements
             && snapshot_bytes.is_some()
@@ -100,7 +101,8 @@ pub(crate) async fn watch_free_space(
             && let Some(room_bytes) = free_bytes.checked_sub(floor_bytes)
         {
             let applied = progress.applied_index;
-            let measured = measurements.run_if_due(applied, room_bytes, floor_bytes, low);
+            let reserve_bytes = floor_bytes + room_bytes / 2;
+            let measured = measurements.run_if_due(applied, room_bytes, reserve_bytes, low);
             if let Err(error) = measured.await {
                 tracing::warn!(%error, "cannot measure how much space a copy of the state needs");
             }

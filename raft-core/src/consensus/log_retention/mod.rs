@@ -61,8 +61,8 @@ struct Memory {
     /// A snapshot's index, and how many of the entries that it covers are kept.
     kept: Option<(u64, u64)>,
     applied_bytes: u64,
-    /// The spare bytes when the copies that are being sent began.
-    spare_before_copies: Option<u64>,
+    /// The room above the floor when the copies that are being sent began.
+    room_before_copies: Option<u64>,
 }
 
 impl LogRetention {
@@ -102,9 +102,9 @@ impl LogRetention {
         let purged = metrics.purged.map(|last| last.index);
         let postponed = memory.requested.filter(|_| memory.requested > purged);
         if !self.transfers.is_sending() {
-            memory.spare_before_copies = None;
+            memory.room_before_copies = None;
         } else if self.is_on_disk {
-            memory.spare_before_copies.get_or_insert(space.spare_bytes);
+            memory.room_before_copies.get_or_insert(space.room_bytes);
         }
         let gives_up = space.must_be_freed();
         if gives_up {
@@ -150,8 +150,8 @@ impl LogRetention {
 
     fn give_up_copies(&self, memory: &mut Memory, space: Space, snapshot: Option<u64>) {
         // A copy of the newest snapshot holds no entries. But a database keeps each old version that a frozen state needs.
-        let is_halved = |before: &mut u64| space.spare_bytes < *before / 2;
-        let below = match memory.spare_before_copies.take_if(is_halved) {
+        let is_halved = |before: &mut u64| space.room_bytes < *before / 2;
+        let below = match memory.room_before_copies.take_if(is_halved) {
             Some(_) => u64::MAX,
             None => snapshot.unwrap_or(0),
         };

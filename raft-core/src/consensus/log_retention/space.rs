@@ -21,7 +21,9 @@ const TIME_TO_FREE: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Space {
     pub free_bytes: u64,
-    /// What is free above the floor, after the next snapshot.
+    /// What is free above the floor.
+    pub room_bytes: u64,
+    /// What is left of that after the next snapshot. It jumps when a snapshot or a copy begins or ends.
     pub spare_bytes: u64,
     /// Includes purged entries that are not compacted yet.
     pub log_bytes: u64,
@@ -32,6 +34,7 @@ pub(super) struct Space {
 impl Space {
     const AMPLE: Self = Self {
         free_bytes: u64::MAX,
+        room_bytes: u64::MAX,
         spare_bytes: u64::MAX,
         log_bytes: 0,
         growth_bytes: 0,
@@ -79,10 +82,11 @@ impl SpaceGauge {
                 Ok((free_bytes, estimate()?.unwrap_or(0)))
             })
             .await?;
+            let room_bytes = free_bytes.saturating_sub(self.floor_bytes);
             io::Result::Ok(Space {
                 free_bytes,
-                spare_bytes: free_bytes
-                    .saturating_sub(self.floor_bytes.saturating_add(snapshot_bytes)),
+                room_bytes,
+                spare_bytes: room_bytes.saturating_sub(snapshot_bytes),
                 log_bytes: log.bytes().await?,
                 growth_bytes,
             })
@@ -117,6 +121,7 @@ mod tests {
                 sizes.map(|mib: u64| mib << 20);
             let space = Space {
                 free_bytes,
+                room_bytes: spare_bytes,
                 spare_bytes,
                 log_bytes,
                 growth_bytes,
