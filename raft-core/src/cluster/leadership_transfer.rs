@@ -43,7 +43,15 @@ impl MembershipCoordinator {
     pub(crate) async fn hand_over_with_backlog(self: Arc<Self>) {
         loop {
             sleep(BACKLOG_CHECK_INTERVAL).await;
-            if self.committed_term().is_ok() && self.view().has_backlog(self.identity.node) {
+            if self.committed_term().is_err() {
+                continue;
+            }
+            // A leader that already serves may only be syncing its state, as its successor would soon.
+            let tolerated = match self.leading_term() {
+                Ok(_) => self.timing().replication_timeout,
+                Err(_) => Duration::ZERO,
+            };
+            if self.view().backlog(self.identity.node) >= Some(tolerated) {
                 let why = "this node applies entries later than the others";
                 self.transfer_to_working_voter(why).await;
             }

@@ -30,6 +30,7 @@ impl ClusterView {
             return Standing::Ready;
         };
         match (self.sickness(node), report.backlog) {
+            (Some(Sickness::DiskHangs | Sickness::DropsLargePackets), _) => Standing::Unhealthy,
             (_, Some(backlog)) => Standing::Backlogged(backlog),
             (Some(Sickness::Behind | Sickness::Stuck), None) => {
                 Standing::Backlogged(Duration::ZERO)
@@ -122,7 +123,7 @@ mod tests {
             ("no space or distant", |it| { of(it, 2).low_on_space = true; make_distant(it, 3) }, 3, false),
             ("similar backlogs", |it| { backlog(it, 2, 20); backlog(it, 3, 15) }, 3, false),
             ("smaller backlog", |it| { backlog(it, 2, 20); backlog(it, 3, 2) }, 3, true),
-            ("backlog or hanging disk", |it| { backlog(it, 3, 20); of(it, 2).health.log_hangs = true }, 3, false),
+            ("backlog or hanging disk", |it| { backlog(it, 3, 20); backlog(it, 2, 4); of(it, 2).health.log_hangs = true }, 3, false),
             ("backlog or unreachable", |it| { backlog(it, 2, 20); it.reports.pop_last(); }, 2, false),
         ];
         for (case, change, best, is_much_better) in cases {

@@ -86,9 +86,11 @@ impl ClusterView {
     }
 
     pub(crate) fn has_backlog(&self, node: NodeId) -> bool {
-        self.reports
-            .get(&node)
-            .is_some_and(|it| it.backlog.is_some())
+        self.backlog(node).is_some()
+    }
+
+    pub(crate) fn backlog(&self, node: NodeId) -> Option<Duration> {
+        self.reports.get(&node)?.backlog
     }
 
     /// The members that answer and are healthy.

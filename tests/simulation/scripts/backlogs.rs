@@ -164,8 +164,20 @@ fn leader_that_applies_slowly_hands_over() {
         let [leader, follower, _] = roles(cluster).await;
         cluster.set_apply_time(leader, APPLY_TIME);
         cluster.at(follower).take("backlog", ENTRIES).await;
-        let new = within(seconds(2), "the handover", cluster.leader_after(leader)).await;
+        let new = within(seconds(4), "the handover", cluster.leader_after(leader)).await;
         assert_write(cluster, new, millis(500)).await;
+    });
+}
+
+#[test]
+fn leader_that_pauses_for_a_sync_of_its_state_stays() {
+    script(3, async |cluster| {
+        let [leader, follower, _] = roles(cluster).await;
+        cluster.set_apply_time(leader, seconds(2));
+        cluster.at(follower).take("first", 1).await;
+        cluster.set_apply_time(leader, Duration::ZERO);
+        sleep(seconds(4)).await;
+        assert_eq!(cluster.leader().await, leader);
     });
 }
 
@@ -176,9 +188,10 @@ fn follower_is_unhealthy_until_it_has_applied_its_backlog() {
         let transfer = json!({"to_node_id": cluster.node_id(slow).await});
         let is_healthy = |node| cluster.progress(node).unwrap().health.can_serve();
         give_backlog(cluster, &[slow]).await;
-        assert!(!is_healthy(slow) && is_healthy(leader));
         let rejected = cluster.at(leader).post(path::TRANSFER, &transfer).await;
         assert!(rejected.text("detail").contains("apply"), "{rejected:?}");
+        sleep(seconds(2)).await;
+        assert!(!is_healthy(slow) && is_healthy(leader));
 
         cluster.set_apply_time(slow, Duration::ZERO);
         until("it has caught up", async || is_healthy(slow)).await;

@@ -1,4 +1,4 @@
-//! Measures each member's *backlog*: for how long another member has had an entry applied that this member has not. This
+//! Measures each member's *backlog*: for how long a voter has had an entry applied that this member has not. This
 //! module does no I/O.
 //!
 //! The backlog estimates how long the member would need before it could lead. A count of entries would not, because one
@@ -18,7 +18,7 @@ const MAX_MARKS: usize = 1_200;
 pub(super) struct Backlogs {
     /// Runs only while there is a leader. Without one, no member can catch up.
     clock: Duration,
-    /// The highest index that any member had applied, and the time. Both rise.
+    /// The highest index that any voter had applied, and the time. Both rise.
     marks: VecDeque<(u64, Duration)>,
     /// What each member had applied at its last report, and the time of that report.
     members: BTreeMap<NodeId, (Option<u64>, Duration)>,
@@ -29,18 +29,27 @@ impl Backlogs {
         self.clock += by;
     }
 
-    /// Records a report that is at most `age` old.
-    pub fn record(&mut self, node: NodeId, applied: Option<u64>, age: Duration) {
+    /// Records a report that is at most `age` old. A learner cannot lead, so nobody has to keep up with it.
+    pub fn record(&mut self, node: NodeId, is_voter: bool, applied: Option<u64>, age: Duration) {
         let at = self.clock.saturating_sub(age);
         self.members.insert(node, (applied, at));
         let highest = self.marks.back().map(|(index, _)| *index);
-        if let Some(index) = applied.filter(|_| applied > highest) {
+        if let Some(index) = applied.filter(|_| is_voter && applied > highest) {
             self.marks.pop_back_if(|(_, at)| *at == self.clock);
             self.marks.push_back((index, self.clock));
             if self.marks.len() > MAX_MARKS {
                 self.marks.pop_front();
             }
         }
+    }
+
+    /// Forgets entries beyond the leader's log. After a rollback of disks, a node may have applied such entries.
+    pub fn forget_after(&mut self, last: Option<u64>) {
+        while self
+            .marks
+            .pop_back_if(|(index, _)| Some(*index) > last)
+            .is_some()
+        {}
     }
 
     pub fn keep_members(&mut self, is_member: impl Fn(NodeId) -> bool) {
@@ -89,10 +98,10 @@ mod tests {
             let (mut backlogs, mut is_responding) = (Backlogs::default(), true);
             for (first, second) in seconds {
                 backlogs.advance_clock(Duration::from_secs(1));
-                backlogs.record(NodeId(1), Some(*first), Duration::ZERO);
+                backlogs.record(NodeId(1), true, Some(*first), Duration::ZERO);
                 is_responding = *second > 0;
                 if is_responding {
-                    backlogs.record(NodeId(2), Some(*second), Duration::ZERO);
+                    backlogs.record(NodeId(2), true, Some(*second), Duration::ZERO);
                 }
             }
             let found = backlogs.of(NodeId(2), is_responding);
@@ -102,11 +111,24 @@ mod tests {
     }
 
     #[test]
+    fn nobody_has_to_keep_up_with_a_learner_or_with_lost_entries() {
+        let second = Duration::from_secs(1);
+        for (is_voter, last_of_leader, expected) in [(true, 9, 1), (false, 9, 0), (true, 5, 0)] {
+            let mut backlogs = Backlogs::default();
+            backlogs.record(NodeId(1), is_voter, Some(9), Duration::ZERO);
+            backlogs.advance_clock(second);
+            backlogs.record(NodeId(2), true, Some(5), Duration::ZERO);
+            backlogs.forget_after(Some(last_of_leader));
+            assert_eq!(backlogs.of(NodeId(2), true), expected * second);
+        }
+    }
+
+    #[test]
     fn time_that_a_report_has_travelled_is_no_backlog() {
         let (mut backlogs, round_trip) = (Backlogs::default(), Duration::from_secs(2));
-        backlogs.record(NodeId(1), Some(9), Duration::ZERO);
+        backlogs.record(NodeId(1), true, Some(9), Duration::ZERO);
         backlogs.advance_clock(round_trip);
-        backlogs.record(NodeId(2), Some(5), round_trip);
+        backlogs.record(NodeId(2), true, Some(5), round_trip);
         assert_eq!(backlogs.of(NodeId(2), true), Duration::ZERO);
     }
 }

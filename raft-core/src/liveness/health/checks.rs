@@ -148,7 +148,8 @@ impl<'a> Checks<'a> {
         stall >= self.timing.replication_timeout
     }
 
-    /// Returns whether this node has a backlog because it is slow to apply the entries that it has.
+    /// Returns whether this node has a long backlog because it is slow to apply the entries that it has. A leader's counts
+    /// only if another voter would do better.
     fn check_backlog(&mut self, metrics: &Metrics, view: &ClusterView, leads: bool) -> bool {
         let committed_term = metrics.local_committed.map(|last| last.leader_id.term);
         let has_leader = if leads {
@@ -161,7 +162,9 @@ impl<'a> Checks<'a> {
         }
         let has_work = metrics.local_committed > metrics.last_applied;
         let busy_for = self.unapplied.check(has_work, (), INTERVAL);
-        busy_for >= self.timing.commit_timeout && view.has_backlog(metrics.id)
+        busy_for >= self.timing.commit_timeout
+            && view.backlog(metrics.id) >= Some(self.timing.replication_timeout)
+            && (!leads || view.is_outranked(metrics.id))
     }
 
     /// Returns whether this node leads with a quorum, and has stalled in committing its entries. While a large entry is

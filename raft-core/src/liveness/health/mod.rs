@@ -138,7 +138,18 @@ impl HealthWatch {
         let reports = self.findings.lock().peers.reports(now, max_age);
         let mut view = ClusterView::new(status, self.distance(), reports, now.into_std());
         let (me, applied) = (view.status.node, view.status.progress.applied_index);
-        (self.findings.lock().backlogs).record(me, applied, Duration::ZERO);
+        let is_voter = view.status.membership.is_voter(me);
+        let leader = view.status.progress.leader;
+        let mut findings = self.findings.lock();
+        findings
+            .backlogs
+            .record(me, is_voter, applied, Duration::ZERO);
+        if let Some(report) = leader.and_then(|it| view.reports.get(&it)) {
+            findings
+                .backlogs
+                .forget_after(report.progress.last_log_index);
+        }
+        drop(findings);
         for (node, report) in &mut view.reports {
             report.backlog = self.backlog(*node, true);
         }
@@ -182,6 +193,8 @@ impl HealthWatch {
         };
         let answer = answer.await;
         let has_responded = answer.is_some();
+        let membership = self.metrics.borrow_watched().membership_config.clone();
+        let is_voter = membership.voter_ids().any(|it| it == node);
         let (mut findings, now) = (self.findings.lock(), Instant::now());
         match answer {
             Some((progress, distance, asked_at)) => {
@@ -189,7 +202,7 @@ impl HealthWatch {
                 findings.distances.record(node, round_trip);
                 findings
                     .backlogs
-                    .record(node, progress.applied_index, round_trip);
+                    .record(node, is_voter, progress.applied_index, round_trip);
                 findings
                     .peers
                     .record_answer(node, progress, distance, asked_at, now);
