@@ -23,7 +23,7 @@ const TRACE: &str = "PALISADE_SIMULATION_TRACE";
 /// Names of faults for the random search, separated by commas.
 pub const FAULTS: &str = "PALISADE_SIMULATION_FAULTS";
 /// Begins the line of a child's output that has the [`Outcome`].
-const OUTCOME: &str = "outcome: ";
+const OUTCOME: &str = "\noutcome: ";
 /// A run takes a few seconds, unless a task spins.
 const REAL_TIME_LIMIT: Duration = Duration::from_secs(600);
 /// How many lines of the trace a failure shows.

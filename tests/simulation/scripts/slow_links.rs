@@ -1,11 +1,11 @@
 //! Links with little bandwidth, or with packet loss. The random search `catch_up` combines these conditions.
 
 use futures::future::join_all;
+use lock_api::path;
 
 use crate::catch_up::{Plan, check_catch_up};
 use crate::scripted::*;
 
-const THINNEST: Disturbance = Disturbance::Carries(256);
 /// The other follower is down, so the cluster needs the slow one.
 const NEEDED: Plan = Plan {
     kbit_per_second: 2_000,
@@ -23,15 +23,9 @@ fn catch_up(plan: Plan) {
     crate::campaign::test_seeds(seeds, async move |world| check_catch_up(world, plan).await);
 }
 
-/// Acquires locks with large values at the same time, so that they share a few large entries.
-async fn write_at_once(client: &Client, count: usize) {
-    let write = async |number| {
-        let request = Acquire::new(&format!("lock-{number}")).ttl_ms(600_000);
-        client
-            .granted(&request.with("value", "v".repeat(4_000)))
-            .await;
-    };
-    join_all((0..count).map(write)).await;
+fn large_request(number: usize) -> Acquire {
+    let request = Acquire::new(&format!("lock-{number}")).ttl_ms(600_000);
+    request.with("value", "v".repeat(4_000))
 }
 
 #[test]
@@ -58,8 +52,19 @@ fn large_entry_commits_over_thin_links_without_an_election() {
         let leader = cluster.leader().await;
         let client = cluster.at(leader);
         let term = client.metric("raft_term").await;
-        let _thin = NODES.map(|node| cluster.disturb_from(node, THINNEST));
-        within(seconds(25), "all grants", write_at_once(&client, 60)).await;
+        let _thin = NODES.map(|node| cluster.disturb_from(node, Disturbance::Carries(1_000)));
+        // Requests that arrive together share an entry. This one needs longer than a stall.
+        let requests = Vec::from_iter((0..125).map(large_request));
+        join_all(
+            requests
+                .iter()
+                .map(|it| client.send(path::ACQUIRE, &it.body)),
+        )
+        .await;
+        sleep(seconds(5)).await;
+        for request in &requests {
+            assert!(!client.is_free(request.lock()).await);
+        }
         assert_eq!(client.metric("raft_term").await, term);
     });
 }
@@ -72,12 +77,9 @@ fn follower_keeps_what_it_got_before_each_reset() {
         cluster.kill([slow]).await;
         let client = cluster.at(leader);
         for number in 0..75 {
-            let request = Acquire::new(&format!("lock-{number}")).ttl_ms(600_000);
-            client
-                .granted(&request.with("value", "v".repeat(4_000)))
-                .await;
+            client.granted(&large_request(number)).await;
         }
-        let _thin = cluster.disturb_to(slow, THINNEST);
+        let _thin = cluster.disturb_to(slow, Disturbance::Carries(256));
         cluster.run([slow]).await;
         // The link needs 10 s for all of it.
         for _ in 0..6 {
