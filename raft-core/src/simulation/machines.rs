@@ -152,18 +152,18 @@ pub(super) fn snapshot<M: StateMachine>(machine: &M) -> Result<Vec<u8>, Violatio
 
 pub(super) fn restore<M: StateMachine>(replaced: &M, mut snapshot: &[u8]) -> Result<M, Violation> {
     check(Cause::Snapshot, "`restore`", || {
-        read_completely(&mut snapshot, |snapshot| replaced.restore(snapshot))
+        replaced.restore(&mut snapshot)
     })
 }
 
-/// Like [`restore`], but a read may return fewer bytes than it was asked for.
+/// Like [`restore`], but a read may return fewer bytes than it was asked for, and all must be read.
 pub(super) fn restore_in_pieces<M: StateMachine>(
     replaced: &M,
     snapshot: &[u8],
 ) -> Result<M, Violation> {
     // `restore` has read whole snapshots before, so the caller knows more about the cause.
     check(Cause::MachineFailed, "`restore`", || {
-        replaced.restore(&mut Pieces { snapshot, at: 0 })
+        read_completely(&mut Pieces { snapshot, at: 0 }, |it| replaced.restore(it))
     })
 }
 
