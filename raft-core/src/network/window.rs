@@ -5,7 +5,8 @@
 //! a whole window in one round trip, so the window at least doubles, as in TCP's slow start.
 //!
 //! A receipt that comes after the horizon means that the link is thinner than assumed, or that its round trip has grown. Only
-//! a write into an empty queue tells these apart, so the sender then pauses now and then, until all has arrived.
+//! a write into an empty queue tells these apart. A full window would also hide that the round trip has shrunk. So in both cases
+//! the sender pauses now and then, until all has arrived.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -78,7 +79,11 @@ impl Window {
     /// The limit for the next write. It is 0 only while a receipt is due.
     pub fn room(&self) -> u64 {
         let free = self.bytes().saturating_sub(self.sent - self.received);
-        if free < RECEIPT_BYTES || (self.is_paused && !self.is_empty()) {
+        if self.is_paused {
+            // The time to transmit the measuring write would count as round trip.
+            return if self.is_empty() { RECEIPT_BYTES } else { 0 };
+        }
+        if free < RECEIPT_BYTES {
             return 0;
         }
         free.min(self.bytes() / WRITES_PER_WINDOW)
@@ -104,24 +109,27 @@ impl Window {
         }
         let earlier = self.writes.partition_point(|it| it.end < self.received);
         self.writes.drain(..earlier);
+        let window = self.bytes();
         let (Some(write), Some(link)) = (self.writes.front(), &mut self.link) else {
             return;
         };
         let delay = now - write.at;
         // A shorter time says nothing about the bandwidth, because a traffic shaper lets small bursts pass at once.
         let time = delay.max(RECEIPT_INTERVAL);
-        let rate = (self.received - write.received_before) as f64 / time.as_secs_f64();
+        let bytes = self.received - write.received_before;
+        let rate = bytes as f64 / time.as_secs_f64();
         link.round_trip = link.round_trip.min(delay);
-        if delay <= horizon(link.round_trip) {
+        let is_late = delay > horizon(link.round_trip);
+        if is_late {
+            let (before, longest) = link.doubt.unwrap_or((link.bytes_per_second, delay));
+            (link.bytes_per_second, link.doubt) = (rate, Some((before, longest.max(delay))));
+        } else {
             // A lower rate only shows that there was little to send.
-            link.bytes_per_second = link.bytes_per_second.max(rate);
-            link.doubt = None;
-            return;
+            (link.bytes_per_second, link.doubt) = (link.bytes_per_second.max(rate), None);
         }
-        let (before, longest) = link.doubt.unwrap_or((link.bytes_per_second, delay));
-        (link.bytes_per_second, link.doubt) = (rate, Some((before, longest.max(delay))));
         let (round_trips, time) = BETWEEN_PAUSES;
-        self.is_paused |= now - link.measured_at >= time.max(round_trips * link.round_trip);
+        let is_outdated = now - link.measured_at >= time.max(round_trips * link.round_trip);
+        self.is_paused |= is_outdated && (is_late || bytes > window / 4 * 3);
     }
 }
 

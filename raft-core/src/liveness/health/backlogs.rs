@@ -80,7 +80,8 @@ mod tests {
     #[test]
     fn backlog_is_the_time_since_another_member_was_further() {
         // In each second, what the members 1 and 2 have applied, and then the backlog of member 2. It does not respond at 0.
-        let cases: [(&str, &[(u64, u64)], u64); _] = [
+        type Applied = &'static [(u64, u64)];
+        let cases: [(&str, Applied, u64); _] = [
             ("idle", &[(5, 5), (5, 5), (5, 5)], 0),
             ("busy", &[(100, 90), (200, 190), (300, 290)], 0),
             ("one long batch", &[(5, 5), (9, 5), (9, 5), (9, 5)], 2),
