@@ -51,9 +51,10 @@ fn large_entry_commits_over_thin_links_without_an_election() {
     script(3, async |cluster| {
         let leader = cluster.leader().await;
         let client = cluster.at(leader);
-        let term = client.metric("raft_term").await;
+        let term = || cluster.progress(leader).unwrap().term;
+        let term_before = term();
         let _thin = NODES.map(|node| cluster.disturb_from(node, Disturbance::Carries(1_000)));
-        // Requests that arrive together share an entry. This one needs longer than a stall.
+        // Requests that arrive together share a few large entries.
         let requests = Vec::from_iter((0..125).map(large_request));
         join_all(
             requests
@@ -65,7 +66,7 @@ fn large_entry_commits_over_thin_links_without_an_election() {
         for request in &requests {
             assert!(!client.is_free(request.lock()).await);
         }
-        assert_eq!(client.metric("raft_term").await, term);
+        assert_eq!(term(), term_before);
     });
 }
 
