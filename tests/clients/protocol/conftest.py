@@ -1,7 +1,7 @@
 """Runs each case once for each `--client`, except those that its `without` marker names.
 
-Some cases are without "rust". That client creates no lease before it waits, so it neither renews during a wait nor
-revokes afterwards. It also keeps waiting at an overloaded cluster, and words some errors differently."""
+Some cases are without "rust". That client only cancels an abandoned acquire, and does not revoke its lease. It also
+keeps waiting at an overloaded cluster, and words some errors differently."""
 
 from collections.abc import Iterator
 from contextlib import closing

@@ -9,11 +9,9 @@ import time
 import pytest
 from cluster import eventually
 from scripted_nodes import DROP, HANG, Answer, Json, Request
-from users import ACQUIRE, LOCK_HELD, LONG_TTL_MS, RELEASES, RENEW, User, always, at_first, healthy, leases_of, reply
+from users import ACQUIRE, LONG_TTL_MS, RELEASES, RENEW, TURNS, User, always, at_first, healthy, leases_of, reply
 
 CANCEL = "/v1/cancel"
-# The most acquires that any client sends at once.
-TURNS = 64
 # Shorter than an attempt.
 SLOW_COMMIT = 0.6
 
@@ -31,8 +29,6 @@ def test_renewals_releases_and_retries_overtake_a_burst_of_acquires(user: User) 
             burst.append(request.body["lease"])
             time.sleep(SLOW_COMMIT if is_slow else 0)
             return None
-        if not request.body.get("wait_ms"):
-            return LOCK_HELD
         waiters.add(request.body["lease"])
         return HANG
 
@@ -46,7 +42,7 @@ def test_renewals_releases_and_retries_overtake_a_burst_of_acquires(user: User) 
     user.hold()
     user.nodes.script = always(ACQUIRE, respond)
     # If waits kept their turns, these would leave none for the burst.
-    user.program.send("take", id=2, count=TURNS, prefix="held/", ttl_ms=LONG_TTL_MS)
+    user.program.send("take", id=2, count=TURNS, prefix="held/", ttl_ms=LONG_TTL_MS, timeout_ms=LONG_TTL_MS)
     eventually("all wait", lambda: len(waiters) >= TURNS)
     user.program.send("take", id=3, count=count, prefix="free/", ttl_ms=20_000, timeout_ms=0)
 
@@ -99,7 +95,7 @@ def test_all_locks_of_a_burst_are_held_until_a_burst_of_releases_frees_them(user
     def find_fault(timeout: int) -> str | None:
         count, earlier = TURNS * 5 * timeout, leases_at(user, ACQUIRE)
         user.open(respond, request_timeout_ms=timeout * 1000)
-        failed = user.ok("take", count=count, prefix=f"{timeout}/", ttl_ms=timeout * 60_000)["errors"]
+        failed = user.ok("take", count=count, prefix=f"{timeout}/", ttl_ms=timeout * 60_000, timeout_ms=0)["errors"]
         leases = leases_at(user, ACQUIRE) - earlier
         eventually("all are renewed", lambda: len(leases & leases_at(user, RENEW)) >= count - failed)
         held = user.count_held()

@@ -12,7 +12,6 @@ from cluster import Cluster, eventually
 from scripted_nodes import Answer, Json, Request
 from users import (
     ACQUIRE,
-    LOCK_HELD,
     LONG_TTL_MS,
     NO_LEADER,
     RELEASES,
@@ -111,7 +110,7 @@ def test_close_ends_lead_only_during_an_outage(user: User) -> None:
 
     def queue(request: Request, answer: Json) -> Answer:
         time.sleep(0.05)
-        return STILL_WAITING if request.body.get("wait_ms") else LOCK_HELD
+        return STILL_WAITING
 
     user.open(always(ACQUIRE, queue))
     user.ok("lead", name="a", ttl_ms=LONG_TTL_MS)
@@ -149,8 +148,6 @@ def test_lead_resumes_or_withdraws_its_wait_after_a_long_outage(user: User) -> N
     queued, settled = [], set()
 
     def enqueue(request: Request, answer: Json) -> Answer:
-        if not request.body.get("wait_ms"):
-            return LOCK_HELD
         queued.append(request.body["lease"])
         user.nodes.script = reply(NO_LEADER)
         return STILL_WAITING

@@ -10,7 +10,6 @@ from cluster import eventually
 from scripted_nodes import HANG, Answer, Json, Request
 from users import (
     ACQUIRE,
-    LOCK_HELD,
     LONG_TTL_MS,
     RENEW,
     RENEWED_TTL_MS,
@@ -34,8 +33,6 @@ def test_holder_does_not_look_for_the_leader(user: User) -> None:
 @pytest.mark.nodes(3)
 def test_standby_keeps_its_connection_if_health_checks_are_slow(user: User) -> None:
     def keep_waiting(request: Request, answer: Json) -> Answer:
-        if not request.body.get("wait_ms"):
-            return LOCK_HELD
         return STILL_WAITING if request.timeout_ms < 10_000 else HANG
 
     def is_connection_reused() -> bool:
@@ -52,8 +49,6 @@ def test_standby_stays_at_its_node_if_all_responses_are_slow(user: User) -> None
     polled: list[int] = []
 
     def respond_late(request: Request, answer: Json) -> Answer:
-        if not request.body.get("wait_ms"):
-            return LOCK_HELD
         polled.append(request.node)
         time.sleep(request.timeout_ms / 1000 + user.nodes.health_check_seconds)
         return STILL_WAITING

@@ -11,6 +11,7 @@ from cluster import eventually
 from scripted_nodes import HANG, Answer, Json, Request
 from users import (
     ACQUIRE,
+    DEADLINE_SECONDS,
     LOCK_HELD,
     NO_LEADER,
     RELEASES,
@@ -26,8 +27,6 @@ from users import (
 
 # Every client waits at least 2 s for a release that gets no response.
 PROMPT_SECONDS = 1.5
-# The local deadline, counted from the acquire request, with a stop time of 1 s.
-DEADLINE_SECONDS = 0.99 * SHORT_TTL_MS / 1000 - 0.25 - 1
 # A busy machine can delay one release. A client that waits for the network is slow in every try.
 TRIES = 5
 

@@ -16,7 +16,6 @@ from scripted_nodes import DROP, HANG, Answer, Json, Request, Script, Server, pr
 from users import (
     ACQUIRE,
     FINISH,
-    LOCK_HELD,
     LONG_TTL_MS,
     NO_LEADER,
     RELEASE_TIMEOUT_MS,
@@ -121,22 +120,22 @@ def test_job_waits_until_its_limit_without_a_quorum(user: User) -> None:
     assert_job_waits_until_its_limit(user, lambda: setattr(user.nodes, "script", healthy))
 
 
-@pytest.mark.without("rust")
-def test_job_cancels_its_unanswered_request_after_a_long_outage(user: User) -> None:
-    """Rust repeats that request instead, because it waits in the queue from the start."""
-    ttl_ms, cancels = 3_000, []
+def test_job_resumes_or_cancels_its_unanswered_requests_after_a_long_outage(user: User) -> None:
+    """Otherwise the recovered cluster can grant one, which uses up an attempt."""
+    ttl_ms, settled = 3_000, set[str]()
 
-    def note_cancel(request: Request, answer: Json) -> None:
-        cancels.append(request.body["request_id"])
+    def note_request(request: Request, answer: Json) -> None:
+        if request.path in (START, "/v1/cancel"):
+            settled.add(request.body["request_id"])
 
     user.open(lambda it, answer: DROP if it.path == START else NO_LEADER, request_timeout_ms=4 * REQUEST_TIMEOUT_MS)
     begin_job(user, HOUR_MS, ttl_ms)
-    eventually("the job asks again", lambda: user.nodes.to("/v1/leases"))
-    # By then, every client has given up its first cancel.
-    time.sleep((ttl_ms + RELEASE_TIMEOUT_MS) / 1000)
+    eventually("the job asks", lambda: user.nodes.to(START))
+    # By then, every client has given up a cancel that it began at its request timeout.
+    time.sleep((4 * REQUEST_TIMEOUT_MS + ttl_ms + RELEASE_TIMEOUT_MS) / 1000)
     unanswered = {it.body["request_id"] for it in user.nodes.to(START)}
-    user.nodes.script = always("/v1/cancel", note_cancel)
-    eventually("the request is cancelled", lambda: unanswered <= set(cancels))
+    user.nodes.script = note_request
+    eventually("each request is resumed or cancelled", lambda: unanswered <= settled)
 
 
 @pytest.mark.without("go")
@@ -144,8 +143,6 @@ def test_outcome_of_a_wait_stays_unknown_at_its_limit(user: User) -> None:
     """Go's `ErrUnavailable` always means that the outcome is unknown."""
 
     def queue_and_fail(request: Request, answer: Json) -> Answer:
-        if not request.body.get("wait_ms"):
-            return LOCK_HELD
         user.nodes.script = reply(NO_LEADER)
         return STILL_WAITING
 
@@ -221,7 +218,7 @@ def test_close_ends_a_wait_in_an_outage(user: User) -> None:
 def test_wait_that_outlives_close_survives_a_later_outage(user: User) -> None:
     def queue(request: Request, answer: Json) -> Answer:
         time.sleep(0.05)
-        return STILL_WAITING if request.body.get("wait_ms") else LOCK_HELD
+        return STILL_WAITING
 
     def wait_for_requests() -> None:
         before = len(user.nodes.to(START))
@@ -242,7 +239,7 @@ def test_wait_that_outlives_close_survives_a_later_outage(user: User) -> None:
 def test_lock_is_reported_as_held_if_the_limit_passes_before_the_response(user: User) -> None:
     def respond_late(request: Request, answer: Json) -> Answer:
         time.sleep(0.3)
-        return LOCK_HELD
+        return problem(409, "wait_timeout")
 
     user.open(always(START, respond_late))
     begin_job(user, 100)

@@ -3,8 +3,6 @@ request, so no case counts on an exact number of them."""
 
 from __future__ import annotations
 
-import contextlib
-import fcntl
 import gzip
 import itertools
 import json
@@ -40,6 +38,7 @@ from users import (
     change,
     healthy,
     leases_of,
+    one_burst,
     proxy,
     reply,
 )
@@ -264,7 +263,7 @@ def test_wait_that_ends_early_with_no_time_left_is_a_timeout(user: User) -> None
 
 def test_long_outage_does_not_raise_the_timeout_of_a_wait_above_a_minute(user: User) -> None:
     failures = iter([problem(503, "no_leader", retryable=True, retry_after_ms=1)] * 7)
-    user.open(always(ACQUIRE, lambda request, _: next(failures, None) if request.body.get("wait_ms") else LOCK_HELD))
+    user.open(always(ACQUIRE, lambda request, _: next(failures, None)))
     user.hold(timeout_ms=3_600_000)
     assert max(request.timeout_ms for request in user.nodes.requests) <= 60_000, user.nodes.requests
 
@@ -587,54 +586,15 @@ def test_success_that_is_not_recorded_is_an_error(user: User) -> None:
     assert user.once().get("error") == "unavailable"
 
 
-def if_waiting(script: Script) -> Script:
-    """The lock is held, so the client must wait. The script answers the requests that wait."""
-    return always(ACQUIRE, lambda it, answer: script(it, answer) if it.body.get("wait_ms") else LOCK_HELD)
-
-
-def waits(user: User) -> list[Request]:
-    return [request for request in user.nodes.to(ACQUIRE) if request.body.get("wait_ms")]
-
-
-@pytest.mark.without("rust")
-def test_free_lock_needs_one_request_and_a_wait_creates_its_lease_first(user: User) -> None:
-    user.open(healthy)
-    user.hold(timeout_ms=50_000)
-    requests = [request for request in user.nodes.requests if request.path != RENEW]
-    assert all((request.path, request.body) == (ACQUIRE, requests[0].body) for request in requests), requests
-    user.ok("unlock")
-    user.nodes.script = if_waiting(at_first((ACQUIRE,), reply(STILL_WAITING)))
-    user.hold(timeout_ms=50_000)
-    first, second, *_ = waits(user)
-    assert (first.body["lease"], first.body["request_id"]) == (second.body["lease"], second.body["request_id"])
-    assert next(it.path for it in user.nodes.requests if it.body.get("lease") == first.body["lease"]) == "/v1/leases"
-
-
-@pytest.mark.without("rust")
-def test_old_grant_that_has_ended_is_refused(user: User) -> None:
-    def grant_late(request: Request, answer: Json) -> Answer | None:
-        if request.path == RENEW:
-            answer["holds"] = []
-        elif request.path == ACQUIRE:
-            if not request.body.get("wait_ms"):
-                return LOCK_HELD
-            user.wait_for_renewals(2)
-        return None
-
-    user.open(grant_late)
-    answer = user.lock(ttl_ms=RENEWED_TTL_MS, timeout_ms=50_000)
-    assert answer.get("error") in ("unavailable", "lost"), answer
-
-
 @pytest.mark.nodes(2)
 def test_wait_leaves_a_silent_node_and_keeps_its_ids(user: User) -> None:
     def fall_silent(request: Request, answer: Json) -> Answer:
         user.nodes.silent_node = request.node
         return HANG
 
-    user.open(if_waiting(at_first((ACQUIRE,), reply(STILL_WAITING), at_first((ACQUIRE,), fall_silent))))
+    user.open(at_first((ACQUIRE,), reply(STILL_WAITING), at_first((ACQUIRE,), fall_silent)))
     user.hold(timeout_ms=3_600_000)
-    _, first, second, *_ = waits(user)
+    _, first, second, *_ = user.nodes.to(ACQUIRE)
     assert first.node != second.node and first.body["request_id"] == second.body["request_id"], (first, second)
     assert first.body["lease"] == second.body["lease"], (first, second)
     assert any(check.node == first.node for check in user.nodes.health_checks)
@@ -649,7 +609,7 @@ def test_waits_outlast_a_balancer_that_cuts_them_all(user: User) -> None:
         cut.add(request.body["lease"])
         return next(cuts) if is_new else None
 
-    user.open(if_waiting(cut_once))
+    user.open(always(ACQUIRE, cut_once))
     user.take(100, LONG_TTL_MS)
 
 
@@ -680,18 +640,10 @@ def test_hanging_renewal_delays_neither_other_renewals_nor_its_loss(user: User) 
     assert user.count_held() == 1
 
 
-@contextlib.contextmanager
-def one_burst() -> Iterator[None]:
-    """A mutex for all pytest workers. With several bursts at once, nodes respond too late, and retries add load."""
-    with open(__file__) as file:
-        fcntl.flock(file, fcntl.LOCK_EX)
-        yield
-
-
 def take_many(user: User) -> None:
     user.nodes.script = always(ACQUIRE, change(renew_after_ms=LONG_TTL_MS // 3))
     with one_burst():
-        user.take(400, LONG_TTL_MS)
+        user.take(400, LONG_TTL_MS, timeout_ms=0)
 
 
 def served(user: User, *paths: str) -> list[Request]:
@@ -722,10 +674,9 @@ def cycle_many(user: User) -> tuple[list[Request], int]:
 
 
 def count_first_calls_at_silent_node(user: User, *paths: str) -> int:
-    """Counts until the client gives one up, because a busy machine can rightly send it back to that node later. Waits
-    do not count: each needs a connection of its own, and Rust's first acquire is already a wait."""
+    """Counts until the client gives one up, because a busy machine can rightly send it back to that node later."""
     first = user.nodes.requests[: min(user.nodes.abandoned_after, default=None)]
-    return sum(it.node == user.nodes.silent_node and it.path in paths and not it.body.get("wait_ms") for it in first)
+    return sum(it.node == user.nodes.silent_node and it.path in paths for it in first)
 
 
 def test_many_calls_share_few_connections(user: User) -> None:
@@ -802,44 +753,25 @@ def test_wait_outlasts_nodes_that_get_a_new_token_before_the_client(user: User, 
 
     # On a busy machine, the client can miss an answer. It must have seen that its token was accepted.
     accepted = iter([STILL_WAITING] * 5)
-    script = if_waiting(lambda request, answer: next(accepted, None) or reject_old_token(request, answer))
+    script = always(ACQUIRE, lambda request, answer: next(accepted, None) or reject_old_token(request, answer))
     user.open(script, token_file=str(file))
     user.hold(timeout_ms=50_000)
-    assert len({it.body["request_id"] for it in waits(user)}) == 1, "it has lost its place"
+    assert len({it.body["request_id"] for it in user.nodes.to(ACQUIRE)}) == 1, "it has lost its place"
 
 
 def test_deadline_counts_with_the_ttl_of_the_grant(user: User) -> None:
-    grant = if_waiting(change(ttl_ms=2 * SHORT_TTL_MS, remaining_ms=2 * SHORT_TTL_MS, renew_after_ms=5_000))
+    grant = always(ACQUIRE, change(ttl_ms=2 * SHORT_TTL_MS, remaining_ms=2 * SHORT_TTL_MS, renew_after_ms=5_000))
     user.open(lambda it, answer: problem(503, "no_leader", True) if it.path == RENEW else grant(it, answer))
     user.hold(timeout_ms=50_000)
     assert "no node confirmed" in user.wait_for_loss()
 
 
-@pytest.mark.without("rust")
-def test_renewal_from_before_the_grant_is_no_loss(user: User) -> None:
-    is_renewing, is_held = threading.Event(), threading.Event()
-
-    def answer_late(request: Request, answer: Json) -> Answer | None:
-        if request.path == ACQUIRE:
-            return None if request.body.get("wait_ms") and is_renewing.wait(PATIENCE) else LOCK_HELD
-        if request.path == RENEW and not is_renewing.is_set():
-            answer.update(holds=[], position=f"{next(user.nodes.cluster.counter)}.0")
-            is_renewing.set()
-            is_held.wait(1)  # A client may wait for this renewal before it hands out the lock.
-        return None
-
-    user.open(answer_late)
-    user.hold(ttl_ms=RENEWED_TTL_MS, timeout_ms=50_000)
-    is_held.set()
-    user.wait_for_renewals(2)
-    user.ok("check")
-
-
 def test_granted_false_means_still_waiting_whatever_the_status(user: User) -> None:
     answers = iter([Answer({"granted": False}, status) for status in (202, 200, 409, 503)])
-    user.open(if_waiting(lambda request, answer: next(answers, None)))
+    user.open(always(ACQUIRE, lambda request, answer: next(answers, None)))
     user.hold(timeout_ms=50_000)
-    assert len(waits(user)) >= 5 and len({it.body["request_id"] for it in waits(user)}) == 1, waits(user)
+    polls = user.nodes.to(ACQUIRE)
+    assert len(polls) >= 5 and len({it.body["request_id"] for it in polls}) == 1, polls
 
 
 @pytest.mark.nodes(2)
@@ -936,7 +868,7 @@ def test_http_headers_and_path_prefix_go_with_every_request(user: User) -> None:
 
     user.nodes.prefix, headers = "/a/locks", {"X-Team": "billing", "Authorization": "Basic a"}
     for prefix in ("/a/locks", "a/locks", "/a/locks/"):
-        user.open(if_waiting(grant_after_a_check), headers=headers, path_prefix=prefix)
+        user.open(always(ACQUIRE, grant_after_a_check), headers=headers, path_prefix=prefix)
         user.node_of_a_read()
     user.hold(ttl_ms=RENEWED_TTL_MS, timeout_ms=50_000)
     eventually("the lock is renewed", lambda: user.nodes.to(RENEW))

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
+import fcntl
 import itertools
 import json
 import re
 import urllib.request
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -19,6 +22,10 @@ START, FINISH, EVENTS = "/v1/start", "/v1/finish", "/v1/events"
 RELEASES = ("/v1/release", "/v1/leases/revoke")
 # The TTLs of a lock that is never renewed, that is renewed every second or two, and that a case wants to see lost.
 LONG_TTL_MS, RENEWED_TTL_MS, SHORT_TTL_MS = 600_000, 30_000, 8_000
+# The local deadline of the short TTL, counted from the acquire request, with a stop time of 1 s.
+DEADLINE_SECONDS = 0.99 * SHORT_TTL_MS / 1000 - 0.25 - 1
+# The most acquires that any client sends at once.
+TURNS = 64
 # No client reports a timeout of a release sooner.
 RELEASE_TIMEOUT_MS = 4_500
 LOCK_HELD = problem(409, "lock_held")
@@ -129,6 +136,14 @@ class Rival:
 
     def view(self, name: str) -> Json:
         return self.ask(f"/v1/locks?name={name}")
+
+
+@contextlib.contextmanager
+def one_burst() -> Iterator[None]:
+    """A mutex for all pytest workers. With several bursts at once, nodes respond too late, and retries add load."""
+    with open(__file__) as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        yield
 
 
 def proxy(user: User, password: str = "sesame%40+") -> str:

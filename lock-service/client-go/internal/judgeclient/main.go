@@ -49,7 +49,7 @@ type request struct {
 	CallbacksFail bool `json:"callbacks_fail"`
 
 	Observe, Follows, Fake, Shared bool
-	Step, After                    string
+	Step, After, Inner             string
 	Permits, Limit                 int
 	MinimumHoldMS                  int64 `json:"minimum_hold_ms"`
 	MaximumHoldMS                  int64 `json:"maximum_hold_ms"`
@@ -131,7 +131,7 @@ func main() {
 				continue
 			}
 			work = func() any { return u.take(ctx, r) }
-		case "tasks", "take", "give_back", "set_value", "fence", "holders", "once", "watch":
+		case "tasks", "take", "give_back", "set_value", "fence", "holders", "once", "watch", "nested":
 		default:
 			u.answer(r.ID, work())
 			continue
@@ -281,6 +281,8 @@ func (u *user) do(r request) any {
 		return message{"all": append([]message{}, u.observations...)}
 	case "once":
 		return u.once(r)
+	case "nested":
+		return u.nested(r)
 	case "history":
 		return u.history(r)
 	case "lead":
@@ -393,6 +395,13 @@ func (u *user) once(r request) any {
 		return err
 	}
 	return answer
+}
+
+func (u *user) nested(r request) error {
+	name, options := lockArguments(r)
+	return u.client.WithLock(context.Background(), name, func(held context.Context, _ *palisade.Lock) error {
+		return u.client.WithLock(held, r.Inner, func(context.Context, *palisade.Lock) error { return nil }, options...)
+	}, options...)
 }
 
 func (u *user) history(r request) any {

@@ -109,6 +109,9 @@ func (u *user) takeMany(r request) any {
 	together(r.Count, func(number int) {
 		t.call(false, func() error {
 			options := []palisade.Option{palisade.TTL(time.Duration(r.TTLMS) * time.Millisecond)}
+			if r.TimeoutMS != nil {
+				options = append(options, palisade.Wait(time.Duration(*r.TimeoutMS)*time.Millisecond))
+			}
 			for _, other := range r.And {
 				options = append(options, palisade.And(other))
 			}
