@@ -29,6 +29,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.UnaryOperator;
 import javax.net.ssl.SSLContext;
@@ -251,11 +252,11 @@ class GatewaysTest {
         }
     }
 
-    /** A load balancer that answers the waits for a lock in this way, and passes everything else on. */
+    /** A load balancer that answers the repeated requests of a wait in this way, and passes everything else on. */
     private static ScriptedNodes balancer(ScriptedNodes.Script waits) throws Exception {
+        var isQueued = new AtomicBoolean();
         return new ScriptedNodes(1, request -> !request.path().equals("/v1/acquire") ? Answer.of(200, GRANT)
-                : Json.number(request.body(), "wait_ms") == 0
-                        ? Answer.problem(409, "lock_held", false) : waits.answer(request));
+                : isQueued.getAndSet(true) ? waits.answer(request) : ScriptedNodes.STILL_WAITING);
     }
 
     @Test

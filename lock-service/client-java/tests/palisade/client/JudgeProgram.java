@@ -56,7 +56,7 @@ final class JudgeProgram {
             switch (String.valueOf(request.get("f"))) {
                 case "lock" -> program.lockInBackground(request);
                 case "tasks", "take", "give_back", "once" -> measurements.add(start(() -> program.answer(request)));
-                case "set_value", "watch" -> start(() -> program.answer(request));
+                case "set_value", "watch", "nested" -> start(() -> program.answer(request));
                 default -> program.answer(request);
             }
         }
@@ -80,7 +80,7 @@ final class JudgeProgram {
     private void answer(Map<String, Object> request) {
         try {
             print(Map.of("id", request.get("id"), "ok", execute(request)));
-        } catch (InterruptedException | RuntimeException error) {
+        } catch (Exception error) {
             print(Map.of("id", request.get("id"), "error", kind(error), "message", error.toString()));
         }
     }
@@ -150,7 +150,7 @@ final class JudgeProgram {
         return Map.of("events", events);
     }
 
-    private Map<String, Object> execute(Map<String, Object> request) throws InterruptedException {
+    private Map<String, Object> execute(Map<String, Object> request) throws Exception {
         switch (String.valueOf(request.get("f"))) {
             case "open" -> {
                 if (request.containsKey("fake")) {
@@ -175,6 +175,10 @@ final class JudgeProgram {
             }
             case "lock" -> {
                 return lock(request);
+            }
+            case "nested" -> {
+                LockRequest inner = withOptions(client.lock(Json.text(request, "inner")), request);
+                return withOptions(client.lock(Json.text(request, "name")), request).call(() -> inner.call(Map::of));
             }
             case "fake" -> {
                 Map.<String, Consumer<String>>of("hold", fake::hold, "free", fake::free, "lose", fake::lose)
@@ -481,6 +485,9 @@ final class JudgeProgram {
         runInParallel(Json.number(request, "count"), number -> {
             LockRequest wanted = client.lock(Json.text(request, "prefix") + number).ttl(ttl);
             texts(request.get("and")).forEach(wanted::and);
+            if (request.get("timeout_ms") != null) {
+                wanted.timeout(Duration.ofMillis(Json.number(request, "timeout_ms")));
+            }
             tally.call(false, () -> kept.add(wanted.acquire()));
         });
         return tally.answer(false);

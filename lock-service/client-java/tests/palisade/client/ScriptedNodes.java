@@ -22,6 +22,7 @@ import java.util.concurrent.atomic.AtomicLong;
 final class ScriptedNodes implements AutoCloseable {
     static final Map<String, Object> LEASE = Map.of("ttl_ms", 15_000, "renew_after_ms", 5_000);
     static final Map<String, Object> GRANT = Map.of("ttl_ms", 15_000, "renew_after_ms", 5_000, "granted", true);
+    static final Answer STILL_WAITING = Answer.of(409, Map.of("granted", false));
     private static final AtomicLong POSITIONS = new AtomicLong();
 
     record Request(int node, String path, Map<String, Object> body, String traceparent) {}

@@ -43,12 +43,21 @@ class Call {
      */
     private static final int SLOW_ANSWERS = 2;
     private static final long SLOW_ATTEMPT_TIMEOUT = 3_000;
+    /**
+     * The first request of a wait is about as short as one that does not wait, because the lock may be free and the node
+     * hung. But if the lock is held, the node uses all its time. So the attempt is this much longer, and leaves at least
+     * {@code MIN_RESPONSE_TIME} for the network.
+     */
+    private static final long FIRST_POLL_EXTRA = 250;
+    private static final long MIN_RESPONSE_TIME = 500;
     /** A request that does not wait must not be repeated for longer, because the cluster forgets ended leases. */
     private static final long MAX_REPEAT_TIME = 15_000;
     /**
      * A retry needs at least this much time. With less, its timeout would only hide why the earlier attempts failed.
      */
     private static final long MIN_RETRY_TIME = 50;
+    /** The longest time for which the cluster lets a request wait. After this time, the client joins the queue again. */
+    private static final long MAX_WAIT = 24 * 3_600_000;
     private static final long FIRST_PAUSE = 50;
     static final long MAX_PAUSE = 1_000;
     /** The longest pause that a node may ask for. */
@@ -59,7 +68,7 @@ class Call {
      * With these codes, the cluster has decided on this exact request and its ids. So the outcome of earlier attempts
      * is known too.
      */
-    private static final Set<String> DECISION_CODES = Set.of("lease_not_found", "lock_held", "already_held", "already_waiting",
+    static final Set<String> DECISION_CODES = Set.of("lease_not_found", "lock_held", "already_held", "already_waiting",
             "mode_mismatch", "token_stale", "grant_ended", "lease_ended", "wait_timeout", "position_gone", "run_done",
             "run_failed");
 
@@ -70,7 +79,9 @@ class Call {
 
     private final Cluster cluster;
     private final String path;
-    private final String body;
+    private final Map<String, Object> fields;
+    /** The JSON of {@code fields}, from the first attempt on. */
+    private String body;
     private final Question question;
     private long until;
     private long urgent;
@@ -78,6 +89,8 @@ class Call {
     private long firstAttempt = ATTEMPT_TIMEOUT;
     private long attempt;
     private long wait;
+    /** For the first request of a wait: when the wait ends. Otherwise 0. */
+    private long waitUntil;
     /** How far signs of life may put off {@code until}, or 0 if they do not. */
     private long patientUntil;
     private boolean isRenewal;
@@ -87,6 +100,8 @@ class Call {
     private String traceparent;
 
     private final Map<String, String> failures = new LinkedHashMap<>();
+    /** The limit of concurrent requests that the current attempt counts against, or null. */
+    private Semaphore turn;
     private Map<String, Object> rejection;
     private boolean maybeApplied;
     /** Whether a node has answered with an error. Until then, only connections or proxies have failed. */
@@ -112,7 +127,7 @@ class Call {
     Call(Cluster cluster, String path, Map<String, Object> body) {
         this.cluster = cluster;
         this.path = path;
-        this.body = body == null ? null : Json.write(body);
+        this.fields = body;
         this.question = new Question(path, body);
     }
 
@@ -146,7 +161,16 @@ class Call {
         return this;
     }
 
-    /** Sets how long the request may wait for a lock at a node. */
+    /**
+     * Marks this call as the first request of a wait that ends at {@code time}. The call puts {@code wait_ms} into its body
+     * when its turn has come.
+     */
+    Call beginningWait(long time) {
+        waitUntil = time;
+        return this;
+    }
+
+    /** Marks this call as a further request of a wait, and sets how long it may wait at a node. */
     Call waiting(long time) {
         wait = time;
         return this;
@@ -218,10 +242,8 @@ class Call {
             long round = now();
             long pause = 0;
             while (pause == 0 && (slowNode != null || asked.size() < cluster.nodes.size())) {
-                boolean needsTurn = wait == 0 && !isRenewal;
-                Semaphore turns = isRelease || maybeApplied && body != null ? cluster.urgentRequests : cluster.requests;
-                if (needsTurn) {
-                    takeTurn(turns);
+                if (wait == 0 && !isRenewal) {
+                    takeTurn(isRelease || maybeApplied && body != null ? cluster.urgentRequests : cluster.requests);
                 }
                 try {
                     Node node = slowNode != null ? slowNode : cluster.chooseNode(asked);
@@ -242,9 +264,7 @@ class Call {
                         onFailure.accept(finalError().getMessage());
                     }
                 } finally {
-                    if (needsTurn) {
-                        turns.release();
-                    }
+                    endTurn();
                 }
             }
             if (untrustedInRow >= cluster.nodes.size() || isRelease && cluster.hasEndedRetries) {
@@ -256,7 +276,8 @@ class Call {
             }
             // A slow round needs no retry budget either, because it causes few retries per second.
             // Nor does a wait whose connection broke: it loses a lock that was just granted unless it returns soon.
-            boolean isExempt = isRenewal || isRelease || now() - round >= ATTEMPT_TIMEOUT || wait > 0 && !hasNodeError;
+            boolean mayBeQueued = wait > 0 || waitUntil != 0 && maybeApplied;
+            boolean isExempt = isRenewal || isRelease || now() - round >= ATTEMPT_TIMEOUT || mayBeQueued && !hasNodeError;
             pause = isExempt ? pause : Math.max(pause, cluster.takeRetry());
             long left = Math.min(until, neverAfter) - now();
             if (pause >= left) {
@@ -283,6 +304,14 @@ class Call {
         }
         long countsFrom = isRelease ? Math.min(now(), cluster.failingSince.get()) : now();
         until += until == 0 ? 0 : Math.max(countsFrom - queued, 0);
+        turn = turns;
+    }
+
+    private void endTurn() {
+        if (turn != null) {
+            turn.release();
+            turn = null;
+        }
     }
 
     /** Records the start of a delivery, and returns how long the delivery may take. Throws if the call must give up. */
@@ -291,6 +320,10 @@ class Call {
         if (began == 0) {
             began = sent;
             until = until == 0 ? sent + cluster.timeout : until;
+            if (waitUntil != 0) {
+                fields.put("wait_ms", Math.clamp(waitUntil - sent, 1, MAX_WAIT));
+            }
+            body = fields == null ? null : Json.write(fields);
         }
         long left = Math.min(until, neverAfter) - sent;
         if (left <= 0 || left < MIN_RETRY_TIME && !failures.isEmpty() || !isNeeded.getAsBoolean()) {
@@ -302,7 +335,13 @@ class Call {
         if (slowAnswers >= SLOW_ANSWERS) {
             attempt = Math.max(attempt, SLOW_ATTEMPT_TIMEOUT);
         }
-        return Math.min(left, attempt + wait);
+        return Math.min(left, attempt + (waitUntil != 0 ? FIRST_POLL_EXTRA : wait));
+    }
+
+    /** Returns the node's timeout, so that its response arrives before the client would close the connection. */
+    private long nodeTimeout(long limit) {
+        long margin = waitUntil != 0 ? Math.min(Math.max(limit / 4, MIN_RESPONSE_TIME), limit / 2) : Math.min(limit / 10, 1_000);
+        return Math.max(limit - margin, 1);
     }
 
     /** Sends one delivery. Returns null if the node does not answer. */
@@ -311,8 +350,7 @@ class Call {
         String accepted = cluster.credentials.accepted;
         token = keepsToken && accepted != null ? accepted : cluster.credentials.token();
         Map<String, String> headers = new LinkedHashMap<>();
-        // This header makes the node answer shortly before the client would close the connection.
-        headers.put("palisade-timeout-ms", Long.toString(Math.max(limit - Math.min(limit / 10, 1_000), 1)));
+        headers.put("palisade-timeout-ms", Long.toString(nodeTimeout(limit)));
         if (token != null) {
             headers.put("authorization", "Bearer " + token);
         }
@@ -320,7 +358,8 @@ class Call {
             headers.put("traceparent", traceparent);
         }
         try {
-            var request = new Transport.Request(path, headers, body, wait > 0, this::isAnsweredBy);
+            var request = new Transport.Request(path, headers, body, wait > 0, this::isAnsweredBy,
+                    waitUntil != 0 ? this::endTurn : null);
             // A wait lasts half of the TTL, and slack extends it to at most three quarters.
             long extended = Math.min(limit + cluster.slack.get(), Math.min(wait * 3 / 2, until - sent));
             Exchange.Reply reply = cluster.transport.send(node, request, Math.max(limit, extended));

@@ -25,7 +25,7 @@ final class Cluster {
     private static final double RETRIES_PER_SECOND = 10;
     /**
      * How many requests a client sends at the same time, each on its own connection. Further requests wait in the
-     * client. Renewals and requests that wait for a lock do not count.
+     * client. Renewals and requests that wait for a lock do not count: see {@link Transport#QUEUED_AFTER}.
      */
     static final int MAX_PARALLEL_REQUESTS = 64;
     /** How many rounds may follow a cut connection without a pause, in all calls together, until a node answers. */
@@ -53,6 +53,7 @@ final class Cluster {
     /** Whether {@link #close} has stopped waiting for releases. From then on, a release asks each node only once. */
     volatile boolean hasEndedRetries;
     final RenewalLoop renewals = new RenewalLoop(this);
+    final OwnLocks ownLocks = new OwnLocks();
     final Threads threads = new Threads();
     /** For tasks on which no held lock depends. */
     final ExecutorService background = threads.onDemand;
@@ -132,6 +133,7 @@ final class Cluster {
 
     void forget(Lease lease) {
         renewals.remove(lease);
+        ownLocks.remove(lease);
     }
 
     /** Runs a release in the background. When the process ends, a shutdown hook waits for such releases. */

@@ -72,7 +72,8 @@ final class Exchange {
      * timeout, an interrupt or {@link #abort}, the connection is closed. So it is after JSON that belongs to another
      * request.
      */
-    Reply send(HttpClient client, HttpRequest.Builder request, long limit) throws IOException, InterruptedException {
+    Reply send(HttpClient client, HttpRequest.Builder request, long limit, Runnable beginWait)
+            throws IOException, InterruptedException {
         String body = content.body();
         if (body != null) {
             request.setHeader("content-type", "application/json").POST(publisher(body));
@@ -80,7 +81,12 @@ final class Exchange {
         Future<?> response = start(client, request.build());
         Throwable failure;
         try {
-            return reply.get(limit, TimeUnit.MILLISECONDS);
+            long until = BootClock.now() + limit;
+            if (content.onQueued() != null && !hasReplyWithin(Math.min(Transport.QUEUED_AFTER, limit))) {
+                content.onQueued().run();
+                beginWait.run();
+            }
+            return reply.get(until - BootClock.now(), TimeUnit.MILLISECONDS);
         } catch (InterruptedException error) {
             response.cancel(true);
             throw error;
@@ -95,6 +101,15 @@ final class Exchange {
             throw new NotConnected(failure);
         }
         throw failure instanceof IOException error ? error : new IOException(failure);
+    }
+
+    private boolean hasReplyWithin(long limit) throws ExecutionException, InterruptedException {
+        try {
+            reply.get(limit, TimeUnit.MILLISECONDS);
+            return true;
+        } catch (TimeoutException notYet) {
+            return false;
+        }
     }
 
     /** Sends the request in the background, because the HTTP client's lookup in DNS ignores timeouts and interrupts. */

@@ -45,12 +45,12 @@ class Lease {
     final long ttl;
     private final Cluster cluster;
     /** The locks that were granted, or else those that were asked for. */
-    private volatile List<Map<String, Object>> locks;
+    volatile List<Map<String, Object>> locks;
     private final long stopTime;
     private final long maximumHold;
     private final String traceparent;
     private final Consumer<LockLostException> lost;
-    private final Thread acquiringThread = Thread.currentThread();
+    final Thread acquiringThread = Thread.currentThread();
     /** Whether only {@code acquiringThread} can release the locks, as in {@code call} and {@code asLock}. */
     volatile boolean isBoundToThread;
     /** Is told when the hold ends. */
@@ -60,7 +60,10 @@ class Lease {
     /** Is incomplete from a loss until {@code lost} has returned. */
     private volatile CompletableFuture<Void> lossListener = CompletableFuture.completedFuture(null);
 
-    /** Whether the lease has a request of its own. Such a lease does not end with its last lock. */
+    /**
+     * Whether the lease has a request of its own, for its metadata. Such a lease does not end with its last lock, and the
+     * client renews it during the wait. A node does that for the other leases.
+     */
     boolean isCreatedFirst;
     /** Whether the lease may exist in the cluster. */
     private boolean mayExist;
@@ -153,14 +156,14 @@ class Lease {
         mayExist = position != null;
     }
 
-    /** Returns the locks if the current thread has acquired them and they are still held. */
-    List<Map<String, Object>> locksOfCurrentThread() {
-        if (acquiringThread != Thread.currentThread()) {
-            return List.of();
-        }
-        synchronized (this) {
-            return isHeld && loss == null && now() < Math.min(deadline, holdUntil) ? locks : List.of();
-        }
+    /** Returns the body of a request that cancels the acquire, or null if its outcome is known. */
+    synchronized Map<String, Object> cancellation() {
+        return undecidedRequest == null ? null : Map.of("lease", secret, "request_id", undecidedRequest);
+    }
+
+    /** Whether the locks are still held. Unlike {@link #check}, this records no loss. */
+    synchronized boolean isUsable() {
+        return isHeld && loss == null && now() < Math.min(deadline, holdUntil);
     }
 
     // Holding locks.
@@ -172,7 +175,7 @@ class Lease {
     HeldLock hold(long sent, Map<String, Object> grant, Map<String, Long> tokens) throws InterruptedException {
         Renewal.Entry overdue;
         synchronized (this) {
-            // Count only from the grant's own reply. The renewals during the wait may have reached another lease with the
+            // Count only from the grant's own reply. Renewals during the wait may have reached another lease with the
             // same secret: a delayed duplicate request creates one, after the lease that got the grant has expired.
             granted = tokens;
             locks = locks.stream().filter(lock -> tokens.containsKey(lock.get("name"))).toList();
@@ -193,6 +196,7 @@ class Lease {
             }
             undecidedRequest = null;
             isHeld = true;
+            cluster.ownLocks.add(this);
             holdUntil = maximumHold > 0 ? now() + maximumHold : FOREVER;
             HeldLock lock = new HeldLock(this, tokens, position, Attempt.of(grant));
             heldLock = new WeakReference<>(lock);
@@ -580,10 +584,10 @@ class Lease {
 
     private void revoke(long until, long latest) throws InterruptedException {
         try {
-            if (undecidedRequest != null) {
+            Map<String, Object> cancel = cancellation();
+            if (cancel != null) {
                 // The request may have been granted, or may still arrive. Cancelling it frees the lock even before its
                 // minimum hold is over.
-                Map<String, Object> cancel = Map.of("lease", secret, "request_id", undecidedRequest);
                 call("/v1/cancel", cancel).until(until).neverAfter(latest).release().answer();
             }
             call("/v1/leases/revoke", Map.of("lease", secret)).until(until).neverAfter(latest).release().answer();

@@ -19,21 +19,17 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
+import java.util.function.Predicate;
 
 /**
  * Describes which locks to acquire, and with which options. You can call {@link #acquire} any number of times.
  *
- * <p>Each acquire uses a lease of its own. If the lock is free, one request acquires the lock and creates the lease. If
- * the lock is held, the client first creates the lease, and renews it while it waits. So a program that is killed
- * leaves the queue within its TTL. A request with metadata always creates its lease first.
+ * <p>Each acquire uses a lease of its own. One request creates the lease, and acquires the lock or waits for it. A request
+ * with metadata creates its lease first.
  */
 public final class LockRequest {
     private static final System.Logger LOG = System.getLogger("palisade.client");
     private static final long FOREVER = Long.MAX_VALUE / 2;
-    /**
-     * The longest time for which the cluster lets a request wait. After this time, the client joins the queue again.
-     */
-    private static final long MAX_WAIT = 24 * 3_600_000;
     /** The longest time for which one HTTP request waits at a node. A longer wait needs several requests. */
     private static final long MAX_POLL = 50_000;
     private static final Set<String> LOCK_HELD_CODES = Set.of("lock_held", "held_back");
@@ -340,14 +336,14 @@ public final class LockRequest {
 
     private HeldLock waitForLocks(Set<String> ownLeaseIds, Reporter reporter) throws InterruptedException {
         long until = now() + timeout;
-        long wait = 0;
         UnavailableException outage = null;
-        Lease abandoned = null;
-        RefusedException restore = null;
+        Map<String, Object> cancellation = null;
         // Otherwise, a request that does not wait would find this client's previous lease.
         while (locks.stream().anyMatch(lock -> now() < client.cluster.freeing.getOrDefault(lock.get("name"), Long.MIN_VALUE))) {
             Thread.sleep(1);
         }
+        // Only a refusal shows that this thread would wait for itself.
+        boolean mayWait = timeout > 0 && !waitsForItself(_ -> true) && !mayWaitForItself(_ -> true);
         while (true) {
             Lease lease = client.newLease(this);
             lease.reporter = reporter;
@@ -355,119 +351,133 @@ public final class LockRequest {
                 ownLeaseIds.add(lease.id);
             }
             try {
-                if (wait > 0 || !metadata.isEmpty()) {
+                if (cancellation != null) {
+                    cancelAbandoned(limited(lease.call("/v1/cancel", cancellation), until, true));
+                    cancellation = null;
+                }
+                if (!metadata.isEmpty()) {
                     createLease(lease, until, outage != null);
                 }
-                if (abandoned != null) {
-                    // The first cancel of its request is tried for only one TTL, and the outage may have been longer.
-                    abandoned.giveUp(client.cluster::releaseLater);
-                    abandoned = null;
-                }
-                return requestLocks(lease, wait, until);
+                return requestLocks(lease, mayWait, until, outage != null);
             } catch (PalisadeException error) {
                 if (!error.maybeApplied()) {
                     lease.markNotGranted();
                 }
+                cancellation = cancellation != null ? cancellation : lease.cancellation();
                 lease.giveUp(client.cluster::releaseLater);
                 if (error instanceof UnavailableException latest) {
-                    abandoned = abandoned == null && latest.maybeApplied() ? lease : abandoned;
                     outage = outage != null && outage.maybeApplied() ? latest.withUnknownOutcome() : latest;
                 }
-                if (error instanceof RefusedException refused && !isLeaseEndedByItself(refused)) {
-                    restore = refused.isAfterRestore() ? refused : null;
-                }
-                if (!mayQueueAgain(error, wait, until, throughOutages || ownLeaseIds != null)) {
-                    if (error instanceof RefusedException && restore != null) {
-                        // Not LockHeldException, which tells the program that another process does the work.
-                        throw UnavailableException.because(names() + ": " + restore.getMessage(), error.maybeApplied());
-                    }
+                if (!mayAskAgain(error, mayWait, until, throughOutages || ownLeaseIds != null)) {
                     throw error instanceof RefusedException refused ? toClientError(refused) : outage;
                 }
-                if (wait == 0) {
+                if (!mayWait) {
                     checkNotHeldByThisThread(error instanceof RefusedException refused ? refused.problem : Map.of());
                 }
             } catch (InterruptedException | RuntimeException | Error error) {
                 lease.giveUp(Runnable::run);
                 throw error;
             }
-            if (wait > 0) {
+            if (mayWait) {
                 Thread.sleep(Math.min(ThreadLocalRandom.current().nextLong(1_000), Math.max(until - now(), 0)));
             }
-            wait = Math.min(Math.max(until - now(), 1), MAX_WAIT);
+            mayWait = now() < until;
         }
     }
 
-    /** Such an error does not say what blocks the lock, so the previous one still applies. */
-    private static boolean isLeaseEndedByItself(RefusedException error) {
-        return Lease.isLeaseGone(error) && !error.isRevoked();
+    /**
+     * Cancels a request that was abandoned in an outage. Its first cancel is tried for only one TTL, and the outage may be
+     * longer. No new request is sent until this has worked, so an outage leaves at most one that the cluster could grant.
+     */
+    private static void cancelAbandoned(Call cancel) throws InterruptedException {
+        try {
+            cancel.answer();
+        } catch (RefusedException error) {
+            if (!Lease.isLeaseGone(error)) {
+                throw error;
+            }
+        }
     }
 
     /**
      * Throws if this thread would wait for a lock that only it can release. Warns if another thread could release it.
      */
     private void checkNotHeldByThisThread(Map<String, Object> refusal) {
-        OwnLocks own = new OwnLocks(client.cluster, refusal);
-        if (isOneOf ? locks.stream().allMatch(own::isBlocking) : locks.stream().anyMatch(own::isBlocking)) {
+        Predicate<Object> hasQueue = name -> "queued".equals(refusal.get("reason")) && name.equals(refusal.get("lock"));
+        if (waitsForItself(hasQueue)) {
             String detail = names() + ": this thread already holds the lock";
             throw new LockHeldException(Map.of("code", "already_held"), detail, false);
         }
-        // It is normal for a dispatcher to have acquired all locks of its list.
-        if (!isOneOf && locks.stream().anyMatch(own::isMaybeBlocking)) {
+        if (mayWaitForItself(hasQueue)) {
             LOG.log(System.Logger.Level.WARNING, names() + ": this thread acquired the lock earlier, and now waits until another"
                     + " thread closes it");
         }
+    }
+
+    private boolean waitsForItself(Predicate<Object> hasQueue) {
+        Predicate<Map<String, Object>> isBlocked = lock -> client.cluster.ownLocks.isBlocking(lock, hasQueue);
+        return isOneOf ? locks.stream().allMatch(isBlocked) : locks.stream().anyMatch(isBlocked);
+    }
+
+    private boolean mayWaitForItself(Predicate<Object> hasQueue) {
+        // It is normal for a dispatcher to have acquired all locks of its list.
+        return !isOneOf && locks.stream().anyMatch(lock -> client.cluster.ownLocks.isMaybeBlocking(lock, hasQueue));
     }
 
     private Map<String, Object> leaseFields(Lease lease) {
         return Map.of("lease", lease.secret, "ttl_ms", ttl, "owner", owner);
     }
 
+    /** Sets for how long a call is retried that comes before the wait, or begins it. The wait ends at {@code until}. */
+    private Call limited(Call call, long until, boolean isInOutage) {
+        if (isInOutage && until < now() + client.cluster.timeout) {
+            return call.until(Math.max(until, now() + Call.ATTEMPT_TIMEOUT));
+        }
+        return timeout == 0 ? call : call.patientUntil(Math.max(until, now()) + client.cluster.timeout);
+    }
+
     private void createLease(Lease lease, long until, boolean isInOutage) throws InterruptedException {
         Map<String, Object> body = new HashMap<>(leaseFields(lease));
-        if (!metadata.isEmpty()) {
-            body.put("metadata", metadata);
-        }
-        Call create = client.call("/v1/leases", body);
-        if (isInOutage && until < now() + client.cluster.timeout) {
-            create.until(Math.max(until, now() + Call.ATTEMPT_TIMEOUT));
-        } else if (timeout != 0) {
-            create.patientUntil(Math.max(until, now()) + client.cluster.timeout);
-        }
+        body.put("metadata", metadata);
+        Call create = limited(client.call("/v1/leases", body), until, isInOutage);
         lease.isCreatedFirst = true;
         Map<String, Object> created = lease.create(create);
         lease.confirm(create.sent(), created);
     }
 
-    /** Requests the locks. A long wait is a series of HTTP requests, which all carry the same lease and request id. */
-    private HeldLock requestLocks(Lease lease, long wait, long until) throws InterruptedException {
-        long latest = Math.max(until, now()) + client.cluster.timeout;
-        long patientUntil = timeout == 0 ? 0 : latest;
+    /** Requests the locks. A long wait is a series of HTTP requests, which all have the same body. */
+    private HeldLock requestLocks(Lease lease, boolean mayWait, long until, boolean isInOutage) throws InterruptedException {
+        String path = isJob ? "/v1/start" : "/v1/acquire";
         String id = Lease.newId();
         Map<String, Object> body = new HashMap<>(options);
         body.putAll(leaseFields(lease));
-        body.putAll(Map.of("request_id", id, "wait_ms", wait));
+        body.putAll(Map.of("request_id", id, "wait_ms", 0L));
         body.putAll(isJob ? Map.of("lock", lockNames().get(0)) : isOneOf ? Map.of("one_of", lockNames()) : Map.of("locks", locks));
-        Map<String, Object> reply = null;
-        Call acquire;
-        do {
-            acquire = client.call(isJob ? "/v1/start" : "/v1/acquire", body).patientUntil(patientUntil);
-            if (wait > 0) {
-                // A node can hang after it has granted the lock. Short requests let the client learn of the grant soon.
-                acquire.until(latest).waiting(Math.min(wait, Math.min(ttl / 2, MAX_POLL)));
-                // A job stays with its request. One that it had given up could be granted, and use up an attempt.
-                acquire.patientUntil(isJob ? 0 : patientUntil);
-            }
-            try {
-                reply = lease.acquire(acquire, id);
-            } catch (UnavailableException error) {
-                // A request that is in the queue may have been granted since.
-                throw reply != null ? error.withUnknownOutcome() : error;
-            }
-        } while (!Boolean.TRUE.equals(reply.get("granted")));
+        Call acquire = limited(client.call(path, body), until, isInOutage);
+        Map<String, Object> reply = lease.acquire(mayWait ? acquire.beginningWait(until) : acquire, id);
+        long latest = Math.max(until, now()) + client.cluster.timeout;
+        // A node can hang after it has granted the lock. Short requests let the client learn of the grant soon.
+        long poll = Math.min(Json.number(body, "wait_ms"), Math.min(ttl / 2, MAX_POLL));
+        while (!Boolean.TRUE.equals(reply.get("granted"))) {
+            // A job stays with its request. One that it had given up could be granted, and use up an attempt.
+            acquire = client.call(path, body).until(latest).waiting(poll).patientUntil(isJob ? 0 : latest);
+            reply = continueWait(lease, acquire, id);
+        }
         Map<String, Long> tokens = new LinkedHashMap<>();
         Map<String, Long> granted = Question.tokensOf(reply.get("locks"));
         lockNames().stream().filter(granted::containsKey).forEach(name -> tokens.put(name, granted.get(name)));
         return lease.hold(acquire.sent(), reply, Collections.unmodifiableMap(tokens));
+    }
+
+    /** The request is in the queue. So it may be granted after any error that is not the cluster's decision about it. */
+    private static Map<String, Object> continueWait(Lease lease, Call poll, String id) throws InterruptedException {
+        try {
+            return lease.acquire(poll, id);
+        } catch (UnavailableException error) {
+            throw error.withUnknownOutcome();
+        } catch (RefusedException error) {
+            throw Call.DECISION_CODES.contains(error.code()) ? error : Call.refused(error.problem, true);
+        }
     }
 
     private List<String> lockNames() {
@@ -480,12 +490,14 @@ public final class LockRequest {
                 ? "one of " + names.size() + " locks (" + names.get(0) + ", ...)" : String.join(", ", names);
     }
 
-    private boolean mayQueueAgain(PalisadeException error, long wait, long until, boolean throughOutages) {
+    private boolean mayAskAgain(PalisadeException error, boolean hasWaited, long until, boolean throughOutages) {
         if (error instanceof RefusedException refused) {
             long left = until - now();
+            // The end of a lease does not say what blocks the lock, such as a restore. A last try without a wait does.
+            boolean lacksReason = hasWaited && Lease.isLeaseGone(refused);
             // If an administrator revoked the lease, the client must not join the queue again.
-            return LOCK_HELD_CODES.contains(refused.code()) && wait == 0 && left > 0
-                    || WAIT_ENDED_CODES.contains(refused.code()) && !refused.isRevoked() && left >= 1_000;
+            return LOCK_HELD_CODES.contains(refused.code()) && !hasWaited && left > 0
+                    || WAIT_ENDED_CODES.contains(refused.code()) && !refused.isRevoked() && (left >= 1_000 || lacksReason);
         }
         // A rejected certificate does not count as an outage if no node has ever answered this client.
         boolean isUntrusted = ((UnavailableException) error).isUntrusted && !client.cluster.hasAnswered;
@@ -498,9 +510,14 @@ public final class LockRequest {
 
     /**
      * If the lock did not become free, returns a {@link LockHeldException} whose advice names the methods of this
-     * client. Returns a {@link RunFailedException} for a run that has failed, and other errors unchanged.
+     * client. Returns a {@link RunFailedException} for a run that has failed, an {@link UnavailableException} in the wait
+     * after a restore, and other errors unchanged.
      */
-    private RefusedException toClientError(RefusedException error) {
+    private PalisadeException toClientError(RefusedException error) {
+        if (error.isAfterRestore()) {
+            // Not LockHeldException, which tells the program that another process does the work.
+            return UnavailableException.because(names() + ": " + error.getMessage(), error.maybeApplied());
+        }
         Map<String, Object> problem = error.problem;
         String detail = String.valueOf(problem.get("detail"));
         if (error.code().equals("run_failed")) {

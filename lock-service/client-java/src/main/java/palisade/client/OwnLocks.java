@@ -2,45 +2,63 @@ package palisade.client;
 
 import java.util.ArrayList;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
+import java.util.function.Predicate;
 
 /**
- * The locks that the current thread has acquired and that are still held. Finds out whether the thread would wait for
- * itself.
+ * The locks that each thread has acquired. Finds out whether the current thread would wait for itself.
  *
  * <p>That is certain only for locks that are bound to the thread. After a plain {@code acquire}, the thread may have
  * passed the lock on and begun other work, as a dispatcher or the thread of a pool does.
  */
 final class OwnLocks {
-    private final Map<Object, List<Map<String, Object>>> boundByName = new HashMap<>();
-    private final Map<Object, List<Map<String, Object>>> otherByName = new HashMap<>();
-    /** The cluster's reason for not granting the request at once. */
-    private final Map<String, Object> refusal;
+    private record Key(Thread thread, Object name) {}
 
-    OwnLocks(Cluster cluster, Map<String, Object> refusal) {
-        this.refusal = refusal;
-        for (Lease lease : cluster.renewals.leases) {
-            var byName = lease.isBoundToThread ? boundByName : otherByName;
-            for (Map<String, Object> lock : lease.locksOfCurrentThread()) {
-                byName.computeIfAbsent(lock.get("name"), name -> new ArrayList<>()).add(lock);
-            }
+    /** Every acquire asks, so it must not have to look at all leases. */
+    private final Map<Key, Set<Lease>> leases = new HashMap<>();
+
+    synchronized void add(Lease lease) {
+        for (Map<String, Object> lock : lease.locks) {
+            leases.computeIfAbsent(new Key(lease.acquiringThread, lock.get("name")), _ -> new HashSet<>()).add(lease);
         }
     }
 
-    /** Whether the wanted lock is blocked by locks that only this thread can release. */
-    boolean isBlocking(Map<String, Object> wanted) {
-        return isBlocking(boundByName, wanted);
+    synchronized void remove(Lease lease) {
+        for (Map<String, Object> lock : lease.locks) {
+            leases.computeIfPresent(new Key(lease.acquiringThread, lock.get("name")),
+                    (_, some) -> some.remove(lease) && some.isEmpty() ? null : some);
+        }
+    }
+
+    private synchronized List<Lease> leasesOf(Object name) {
+        return List.copyOf(leases.getOrDefault(new Key(Thread.currentThread(), name), Set.of()));
+    }
+
+    /**
+     * Whether the wanted lock is blocked by locks that only this thread can release. {@code hasQueue} tells whether other
+     * requests wait for the lock with a given name.
+     */
+    boolean isBlocking(Map<String, Object> wanted, Predicate<Object> hasQueue) {
+        return isBlocking(true, wanted, hasQueue);
     }
 
     /** Whether the wanted lock is blocked by locks that another thread could release. Permits are meant for that. */
-    boolean isMaybeBlocking(Map<String, Object> wanted) {
-        return !wanted.containsKey("limit") && isBlocking(otherByName, wanted);
+    boolean isMaybeBlocking(Map<String, Object> wanted, Predicate<Object> hasQueue) {
+        return !wanted.containsKey("limit") && isBlocking(false, wanted, hasQueue);
     }
 
-    private boolean isBlocking(Map<Object, List<Map<String, Object>>> byName, Map<String, Object> wanted) {
-        List<Map<String, Object>> own = byName.get(wanted.get("name"));
-        if (own == null) {
+    private boolean isBlocking(boolean isBound, Map<String, Object> wanted, Predicate<Object> hasQueue) {
+        Object name = wanted.get("name");
+        List<Map<String, Object>> own = new ArrayList<>();
+        for (Lease lease : leasesOf(name)) {
+            if (lease.isBoundToThread == isBound && lease.isUsable()) {
+                lease.locks.stream().filter(lock -> name.equals(lock.get("name"))).forEach(own::add);
+            }
+        }
+        if (own.isEmpty()) {
             return false;
         }
         Object mode = wanted.get("mode");
@@ -49,7 +67,7 @@ final class OwnLocks {
         }
         if (mode.equals("shared")) {
             // A reader blocks a reader only through a writer that waits between them.
-            return "queued".equals(refusal.get("reason")) && wanted.get("name").equals(refusal.get("lock"));
+            return hasQueue.test(name);
         }
         long permits = own.stream().mapToLong(lock -> Json.number(lock, "permits")).sum();
         return permits + Json.number(wanted, "permits") > Json.number(wanted, "limit");

@@ -25,9 +25,18 @@ final class Transport {
      *
      * @param isWait whether the request may wait for a lock. Such a request fails as soon as a health check fails.
      * @param belongs whether the body of a response belongs to this request
+     * @param onQueued is null unless this is the first request of a wait. The sending thread runs it after
+     *     {@link #QUEUED_AFTER} without a response. From then on, the request fails if a health check fails.
      */
     record Request(String path, Map<String, String> headers, String body, boolean isWait,
-            Predicate<Map<String, Object>> belongs) {}
+            Predicate<Map<String, Object>> belongs, Runnable onQueued) {
+        Request(String path, Map<String, String> headers, String body, boolean isWait, Predicate<Map<String, Object>> belongs) {
+            this(path, headers, body, isWait, belongs, null);
+        }
+    }
+
+    /** After this many milliseconds without a response, the client assumes that an acquire waits in a queue. */
+    static final long QUEUED_AFTER = 100;
 
     static final Request HEALTH_CHECK = new Request("/healthz", Map.of(), null, false, body -> true);
     /** In milliseconds. */
@@ -93,7 +102,7 @@ final class Transport {
                     node.beginWait(exchange);
                 }
                 HttpRequest.Builder prepared = prepare(route, request.path(), request.headers());
-                Exchange.Reply reply = exchange.send(client, prepared, until - now());
+                Exchange.Reply reply = exchange.send(client, prepared, until - now(), () -> node.beginWait(exchange));
                 recordAnswer(route, client);
                 // A node's answer to a health check has no fields that a proxy's error page would lack.
                 if (!reply.isFromNode() && !(request.path().equals("/healthz") && reply.status() == 200)) {
@@ -126,7 +135,7 @@ final class Transport {
         for (Route route : routes.to(node, limit)) {
             try (Loan loan = borrow(route)) {
                 HttpRequest.Builder check = prepare(route, HEALTH_CHECK.path(), Map.of());
-                Exchange.Reply reply = new Exchange(HEALTH_CHECK, threads.onDemand).send(loan.client(), check, until - now());
+                Exchange.Reply reply = new Exchange(HEALTH_CHECK, threads.onDemand).send(loan.client(), check, until - now(), null);
                 recordAnswer(route, loan.client());
                 return reply.leader();
             } catch (Exchange.NotConnected error) {
@@ -141,7 +150,7 @@ final class Transport {
         HttpClient client = null;
         try (Loan loan = borrow(route)) {
             client = loan.client();
-            return exchange.send(client, prepare(route, "/healthz", Map.of()), PROXY_CHECK_TIMEOUT).status() == 200;
+            return exchange.send(client, prepare(route, "/healthz", Map.of()), PROXY_CHECK_TIMEOUT, null).status() == 200;
         } catch (IOException error) {
             recordFailure(route, client);
             return false;

@@ -1,0 +1,66 @@
+package palisade.client;
+
+import static java.time.Duration.ofSeconds;
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+import static palisade.client.ScriptedNodes.GRANT;
+import static palisade.client.ScriptedNodes.STILL_WAITING;
+import static palisade.client.TestCluster.TEST_TIMEOUT;
+import static palisade.client.TestCluster.eventually;
+
+import java.util.List;
+import java.util.concurrent.FutureTask;
+import java.util.concurrent.atomic.AtomicBoolean;
+import org.junit.jupiter.api.Test;
+import palisade.client.ScriptedNodes.Answer;
+
+/** Tests the requests of a wait. tests/clients/protocol has the rules that all clients share. */
+class WaitsTest {
+    private static boolean mayWait(ScriptedNodes nodes, LockRequest request) throws Exception {
+        request.acquire().close();
+        return Json.number(nodes.at("/v1/acquire").getLast().body(), "wait_ms") > 0;
+    }
+
+    @Test
+    void only_a_thread_that_could_block_itself_tries_before_it_waits() throws Exception {
+        try (var nodes = new ScriptedNodes(1, _ -> Answer.of(200, GRANT)); var client = nodes.client().build()) {
+            client.lock("a").and("pool").permits(1, 2).call(() -> {
+                var other = new FutureTask<>(() -> mayWait(nodes, client.lock("a")));
+                Thread.startVirtualThread(other);
+                assertTrue(other.get());
+                assertEquals(List.of(false, true, true, false), List.of(mayWait(nodes, client.lock("a")),
+                        mayWait(nodes, client.lock("b")), mayWait(nodes, client.lock("pool").permits(1, 2)),
+                        mayWait(nodes, client.lock("pool").permits(2, 2))));
+                return null;
+            });
+            assertTrue(mayWait(nodes, client.lock("a")));
+        }
+    }
+
+    @Test
+    void a_queued_request_is_cancelled_if_its_next_poll_is_forbidden() throws Exception {
+        var isQueued = new AtomicBoolean();
+        try (var nodes = new ScriptedNodes(1, request -> !request.path().equals("/v1/acquire") ? Answer.of(200, GRANT)
+                : isQueued.getAndSet(true) ? Answer.problem(403, "forbidden", false) : STILL_WAITING);
+                var client = nodes.client().build()) {
+            assertTrue(assertThrows(RefusedException.class, client.lock("a")::acquire).maybeApplied());
+            eventually("it is cancelled", () -> !nodes.at("/v1/cancel").isEmpty());
+        }
+    }
+
+    @Test
+    void the_time_in_the_clients_own_queue_counts_against_the_timeout() throws Exception {
+        try (var nodes = new ScriptedNodes(1, _ -> Answer.of(200, GRANT)); var client = nodes.client().build()) {
+            int turns = client.cluster.requests.drainPermits();
+            var acquiring = new FutureTask<>(client.lock("a").timeout(ofSeconds(100))::acquire);
+            Thread.startVirtualThread(acquiring);
+            eventually("it waits for its turn", client.cluster.requests::hasQueuedThreads);
+            Thread.sleep(300);
+            client.cluster.requests.release(turns);
+            acquiring.get(TEST_TIMEOUT, MILLISECONDS).close();
+            assertTrue(Json.number(nodes.at("/v1/acquire").getFirst().body(), "wait_ms") <= 99_710);
+        }
+    }
+}
