@@ -41,6 +41,10 @@ const (
 	// How many requests may run at the same time, each on its own connection. Further requests wait in the client.
 	// Urgent requests have as many turns again. Renewals, and requests that wait at a node for a lock, do not count.
 	maxRequests = 64
+	// An acquire that may queue counts as waiting once it has had no response for this long.
+	queuedAfter = 100 * time.Millisecond
+	// A node uses all its time for a request that has queued. So its response needs at least this much more.
+	responseTime = 500 * time.Millisecond
 )
 
 // request describes what Client.call sends. Client.call retries it on the cluster's nodes until there is an answer or
@@ -61,6 +65,9 @@ type request struct {
 	attempt time.Duration
 	// How long the request may wait at a node, in the queue of a lock.
 	wait time.Duration
+	// Set instead of wait for an acquire that may wait, until a node says that it does. Its attempts are short, so that a
+	// node that hangs does not delay the grant of a free lock.
+	mayQueue bool
 	// Renewals and releases do not use the retry budget, because locks depend on them. Renewals also do not wait for
 	// the client's other requests.
 	isRenewal, isRelease bool
@@ -83,6 +90,8 @@ type call struct {
 	wasReused bool
 	// How many attempts count towards slowAnswers.
 	tooSlow int
+	// How many attempts have got no response in time.
+	unanswered int
 	// The number of the node that was asked last, and whether it also gets the next attempt.
 	lastNode  int
 	asksAgain bool
@@ -182,7 +191,7 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 		}
 		select {
 		case turns <- struct{}{}:
-			defer func() { <-turns }()
+			defer a.keepTurn(turns)()
 		case <-ctx.Done():
 			a.err = a.giveUp(ctx.Err())
 			return 0, true
@@ -217,18 +226,12 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 	number := a.lastNode
 	asked[number], a.asksAgain = true, false
 	n, bearer := c.nodes[number], c.bearer.choose(a.keepsToken)
-	attempt := a.attempt
-	if a.tooSlow >= slowAnswers {
-		attempt = max(attempt, slowAttempt)
-	}
-	limit := min(attempt+a.wait, left)
+	limit, localLimit := a.limits(left)
 	waiting, end := ctx, func() {}
 	if a.wait > 0 {
 		waiting, end = n.beginWait(ctx)
 	}
-	// A wait lasts half of the TTL, and slack extends it to at most three quarters.
-	extended := min(limit+c.slack.get(), min(a.wait*3/2, left))
-	waiting, cancel := context.WithTimeout(waiting, max(limit, extended))
+	waiting, cancel := context.WithTimeout(waiting, localLimit)
 	answer, err := c.send(waiting, n, &a.request, a.json, limit, bearer)
 	cancel()
 	end()
@@ -242,6 +245,9 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 	a.wasReused = errors.As(err, &noAnswer) && noAnswer.wasReused
 	if noAnswer != nil {
 		why = noAnswer.reason
+		if now()-sent >= localLimit {
+			a.unanswered++
+		}
 		a.uncertain = a.uncertain || noAnswer.arrived && a.json != nil
 		a.misconfigured = a.misconfigured || noAnswer.misconfigured
 	} else if answer.isAnswer() {
@@ -305,6 +311,39 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 		n.recordFailure()
 	}
 	return pause, false
+}
+
+// keepTurn returns the function that gives the call's turn back. A request that queues gives it back earlier.
+func (a *call) keepTurn(turns chan struct{}) func() {
+	giveBack := func() { <-turns }
+	if !a.mayQueue {
+		return giveBack
+	}
+	timer := time.AfterFunc(queuedAfter, giveBack)
+	return func() {
+		if timer.Stop() {
+			giveBack()
+		}
+	}
+}
+
+// limits returns how long the node may take for the next attempt, and how long the client waits for it.
+func (a *call) limits(left time.Duration) (node, local time.Duration) {
+	attempt := a.attempt
+	if a.tooSlow >= slowAnswers {
+		attempt = max(attempt, slowAttempt)
+	}
+	node = min(attempt+a.wait, left)
+	switch {
+	case a.mayQueue:
+		// A longer attempt does not help on a slow network, because the node then keeps the request for longer too.
+		local = min(attempt+responseTime*time.Duration(1+a.unanswered)+a.client.slack.get(), left)
+		return min(node, max(local-responseTime, local/2)), local
+	case a.wait > 0:
+		// A wait lasts half of the TTL, and slack extends it to at most three quarters.
+		return node, max(node, min(node+a.client.slack.get(), a.wait*3/2, left))
+	}
+	return node, node
 }
 
 func (a *call) giveUp(cause error) error {

@@ -39,6 +39,9 @@ type reply struct {
 	Lock            string
 	Token           int64
 	Holders         []Holder
+	QueueLength     int                      `json:"queue_length"`
+	BlockedBy       string                   `json:"blocked_by"`
+	FirstWaitsFor   *struct{ Detail string } `json:"first_waits_for"`
 	Verdict         Verdict
 	Attempt         int
 	PreviousAttempt RunState `json:"previous_attempt"`

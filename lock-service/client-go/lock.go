@@ -161,7 +161,7 @@ func Permits(count, limit int) Option {
 }
 
 // ThroughOutages keeps trying if no node answers, instead of returning ErrUnavailable. The errors are logged. A
-// request that is already in the lock's queue keeps trying even without this option. Lead, Once and Record
+// request that has been in the lock's queue for a second keeps trying even without this option. Lead, Once and Record
 // always use it.
 func ThroughOutages() Option { return func(o *order) { o.throughOutages = true } }
 

@@ -167,38 +167,52 @@ func TestARejectionAtTheDeadlineKeepsItsKind(t *testing.T) {
 	}
 }
 
-// expiring is a context whose deadline passes when it is cancelled.
-type expiring struct{ context.Context }
-
-func (e expiring) Err() error {
-	if e.Context.Err() != nil {
-		return context.DeadlineExceeded
+// atDeadline calls Lock with a context whose deadline passes, until check accepts the error. On a busy machine, a short
+// deadline can pass before the client has learned anything.
+func atDeadline(t *testing.T, c *palisade.Client, name string, check func(error) bool, options ...palisade.Option) {
+	t.Helper()
+	var err error
+	for _, timeout := range []time.Duration{200 * time.Millisecond, time.Second, 3 * time.Second, 10 * time.Second} {
+		ctx, cancel := context.WithTimeout(background, timeout)
+		_, err = c.Lock(ctx, name, options...)
+		if cancel(); errors.Is(err, context.DeadlineExceeded) && check(err) {
+			return
+		}
 	}
-	return nil
+	t.Error(err)
 }
 
-func TestAWaitThatOutlivesARestoreIsUnavailableAtItsDeadline(t *testing.T) {
-	ctx, expire := context.WithCancel(background)
-	defer expire()
-	isRestored := false
-	s := startScript(t, func(got received) (int, string) {
-		switch isWait := got.body["wait_ms"] != 0.0; {
-		case got.path != "/v1/acquire":
+func TestAWaitIsHeldAtItsDeadlineAndNamesTheHolder(t *testing.T) {
+	t.Parallel()
+	c, name := client(t)
+	holder := take(t, c, name+"/b", palisade.And(name+"/c"), palisade.Owner("Ada"))
+	isHeld := func(err error) bool {
+		return errors.Is(err, palisade.ErrHeld) && !errors.Is(err, palisade.ErrUnavailable) && strings.Contains(err.Error(), "held by Ada")
+	}
+	atDeadline(t, c, name+"/b", isHeld)
+	atDeadline(t, c, name+"/a", isHeld, palisade.And(name+"/b"))
+	atDeadline(t, c, name+"/c", isHeld, palisade.Or(name+"/b"))
+	unlock(t, holder)
+}
+
+func TestAWaitIsUnavailableAtItsDeadlineAfterARestoreOrInAnOutage(t *testing.T) {
+	t.Parallel()
+	const restored = `{"lock":"a","position":"1.0","holders":[],"queue_length":1,"blocked_by":"restored",` +
+		`"first_waits_for":{"detail":"restored from a backup"}}`
+	for view, reason := range map[string]string{restored: "from a backup", "<html>": "no node could serve"} {
+		s := startScript(t, func(got received) (int, string) {
+			switch got.path {
+			case "/v1/acquire":
+				time.Sleep(10 * time.Millisecond)
+				return http.StatusConflict, stillWaitingJSON
+			case "/v1/locks":
+				return http.StatusOK, view
+			}
 			return http.StatusOK, longJSON
-		case !isRestored && !isWait:
-			return http.StatusConflict, takenJSON
-		case !isRestored:
-			isRestored = true
-			return http.StatusNotFound, `{"code":"lease_not_found"}`
-		case !isWait:
-			return http.StatusServiceUnavailable, `{"code":"held_back","retryable":true,"detail":"restored from a backup"}`
-		}
-		expire()
-		return http.StatusConflict, `{"code":"still_waiting","granted":false}`
-	})
-	_, err := patientClient(t, s).Lock(expiring{ctx}, "a")
-	if errors.Is(err, palisade.ErrHeld) || !errors.Is(err, palisade.ErrUnavailable) || !strings.Contains(err.Error(), "from a backup") {
-		t.Error(err)
+		})
+		atDeadline(t, patientClient(t, s), "a", func(err error) bool {
+			return !errors.Is(err, palisade.ErrHeld) && errors.Is(err, palisade.ErrUnavailable) && strings.Contains(err.Error(), reason)
+		})
 	}
 }
 

@@ -3,7 +3,17 @@ package palisade
 import (
 	"context"
 	"errors"
+	"slices"
 )
+
+// mayBlockItself reports whether ctx is derived from locks that can be in the way of those in o.
+func (c *Client) mayBlockItself(ctx context.Context, o *order) bool {
+	isBlocked := func(wanted *lockOrder) bool { return c.isBlockedByContext(ctx, wanted, true) }
+	if o.hasOr {
+		return !slices.ContainsFunc(o.Locks, func(wanted *lockOrder) bool { return !isBlocked(wanted) })
+	}
+	return slices.ContainsFunc(o.Locks, isBlocked)
+}
 
 // checkSelfDeadlock returns an error if ctx is derived from locks that block the locks in o. Such a wait could never
 // succeed, because releasing the blocking locks also ends ctx. refusal is the cluster's reason why o was not granted.

@@ -94,8 +94,6 @@ func complete(got received, text string) string {
 			locks = append(locks, map[string]any{"lock": lock.(map[string]any)["name"], "token": 7})
 		}
 		fields["lease"], fields["request_id"], fields["locks"] = secret, got.body["request_id"], locks
-	case "/v1/leases":
-		fields["lease"] = secret
 	case "/v1/renew":
 		fields["holds"] = []any{map[string]any{"lock": "a", "token": 7}}
 	case "/v1/cancel":
@@ -130,7 +128,7 @@ func newClient(t testing.TB, config palisade.Config) *palisade.Client {
 	return client
 }
 
-const takenJSON = `{"code":"lock_held","detail":"taken"}`
+const stillWaitingJSON = `{"code":"still_waiting","granted":false}`
 
 // with adds fields to an answer, or replaces them.
 func with(answer, fields string) string { return strings.TrimSuffix(answer, "}") + "," + fields + "}" }

@@ -160,11 +160,12 @@ func TestLockNeedsNoRetryBudgetAfterAnOldConnectionFails(t *testing.T) {
 }
 
 func TestLockNeedsNoRetryBudgetAfterALoadBalancerHasCutItsWait(t *testing.T) {
-	var isCut atomic.Bool
+	var polls atomic.Int64
 	c := patientClient(t, startScript(t, func(got received) (int, string) {
-		if got.path == "/v1/acquire" && got.body["wait_ms"] == 0.0 {
-			return http.StatusConflict, takenJSON
-		} else if got.path == "/v1/acquire" && !isCut.Swap(true) {
+		switch polls.Add(1) {
+		case 1:
+			return http.StatusConflict, stillWaitingJSON
+		case 2:
 			return http.StatusBadGateway, "<html>"
 		}
 		return http.StatusOK, grantJSON

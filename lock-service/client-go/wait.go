@@ -22,9 +22,9 @@ const (
 // outage is what a wait remembers of its earlier attempts.
 type outage struct {
 	hasBegun bool
-	// Cancels a request that was given up, or is nil. The first cancel is tried for only one TTL, and the outage may be
-	// longer.
-	cancelAgain func()
+	// The lease of a request that was given up and may still be granted, or nil. Its cancel in the background is tried for
+	// only one TTL, and the outage may be longer.
+	abandoned *lease
 }
 
 // wait tries to get the locks until ctx ends or the time is up. The context of the Lock is derived from parent.
@@ -40,9 +40,11 @@ func (c *Client) wait(ctx, parent context.Context, o *order) (*Lock, error) {
 			break
 		}
 	}
-	queue := false
+	// A caller that may be in its own way first tries without waiting.
+	queue := o.wait > 0 && !c.mayBlockItself(ctx, o)
+	obstacle := c.watchObstacle(ctx, o.Locks[0].Name)
+	defer obstacle.stop()
 	var past outage
-	var blocked *Error
 	for {
 		lock, err := c.acquire(ctx, parent, *o, until, queue, &past)
 		if err == nil {
@@ -52,28 +54,18 @@ func (c *Client) wait(ctx, parent context.Context, o *order) (*Lock, error) {
 		var refusal *Error
 		switch {
 		case ctx.Err() != nil:
-			// A response can arrive just as ctx is done.
-			err = o.explain(err)
-			isBusy := (errors.Is(err, ErrHeld) || isAfterRestore(err)) && errors.As(err, &blocked)
-			if isBusy || blocked != nil && errors.Is(err, context.DeadlineExceeded) {
-				blocked.cause = ctx.Err()
-				return nil, blocked
-			}
-			return nil, err
+			return nil, o.explainEnd(ctx, err, obstacle.refusal.Load())
 		case hasCode(err, "lock_held", "held_back") && !queue && timeLeft > 0:
 			if err := c.checkSelfDeadlock(ctx, o, err); err != nil {
 				return nil, err
 			}
-			errors.As(o.explain(err), &blocked)
 			queue = true
 			continue
 		case errors.As(err, &refusal) && isWaitOver(refusal) && timeLeft >= shortestNewWait:
 			// The wait ended early, because of an outage or because the cluster's settings limit the length of a wait.
-			// Try again. If the lease is gone, the cluster may have been restored, so first ask why the lock is not free.
-			queue = queue && !isLeaseGone(err)
 		case o.throughOutages && timeLeft > 0 && c.isOutage(refusal) && !c.isClosedSince(o.since):
 			c.logRepeated(!past.hasBegun, "still trying: ", err)
-			queue, past.hasBegun = true, true
+			past.hasBegun = true
 		default:
 			return nil, o.explain(err)
 		}
@@ -109,74 +101,76 @@ func (c *Client) isOutage(err *Error) bool {
 	return errors.Is(err, ErrUnavailable) && (!err.misconfigured || c.accepted.Load())
 }
 
-// acquire makes one attempt to get the locks. While it waits in the queue, it sends one HTTP request after another, all
-// with the same ids.
-//
-// Each Lock has its own lease. If queue is false, a single request creates the lease and acquires the locks. If queue
-// is true, acquire creates the lease first and renews it during the wait. So a program that is killed leaves the queue
-// within its TTL. A lease with metadata is always created first, because an acquire request has no field for them.
+// acquire makes one attempt to get the locks, with a new lease. If queue is true, its first request waits in the queue.
+// That request also creates the lease, which the node renews while the client is connected. Only a lease with metadata
+// is created first and renewed by the client, because an acquire request has no field for them.
 func (c *Client) acquire(
 	ctx, parent context.Context, o order, until time.Duration, queue bool, past *outage,
 ) (lock *Lock, err error) {
+	// How long to try until a node responds. In an outage, the call does not overrun its limit again and again.
+	timeout := c.timeout
+	if past.hasBegun {
+		timeout = min(timeout, max(until-now(), attemptTime))
+	}
+	// Otherwise, the recovered cluster could grant the old request, and the new one would wait behind it.
+	if old := past.abandoned; old != nil {
+		if err := old.revoke(ctx, old.order.RequestID, o.since, timeout); err != nil {
+			return nil, err
+		}
+		past.abandoned = nil
+	}
 	lease := c.newLease(&o)
 	o.Lease, o.RequestID = lease.secret(), newID()
 	if o.follower != nil {
 		o.follower.add(lease)
 	}
-	undecidedID := ""
-	createsLeaseFirst := queue || len(o.metadata) > 0
+	undecidedID, isQueued := "", false
 	defer func() {
-		var failure *Error
-		if err == nil {
+		failure, hasFailed := errors.AsType[*Error](err)
+		if !hasFailed {
 			return
 		}
 		lease.markReleased()
-		if errors.As(err, &failure); createsLeaseFirst || failure.uncertain {
+		mayBeGranted := failure.uncertain || isQueued && !isWaitOver(failure)
+		if mayBeGranted || len(o.metadata) > 0 {
 			lease.revokeInBackground(undecidedID)
-			if undecidedID != "" && errors.Is(err, ErrUnavailable) {
-				past.cancelAgain = func() { lease.revokeInBackground(undecidedID) }
-			}
+		}
+		if mayBeGranted && undecidedID != "" && errors.Is(err, ErrUnavailable) {
+			past.abandoned = lease
 		}
 	}()
-	about := subject{lease: o.Lease, requestID: o.RequestID, locks: o.Locks, isOneOf: o.hasOr, isOnce: o.Once != ""}
-	call := request{path: "/v1/acquire", about: about, since: o.since}
-	if o.isJob {
-		call.path = "/v1/start"
-	}
-	if createsLeaseFirst {
-		body := map[string]any{"lease": o.Lease, "ttl_ms": o.TTLMS, "owner": o.Owner}
-		if len(o.metadata) > 0 {
-			body["metadata"] = o.metadata
-		}
-		create := request{path: "/v1/leases", body: body, about: subject{lease: o.Lease}, since: o.since}
-		if past.hasBegun && until < now()+c.timeout {
-			create.until = max(until, now()+attemptTime)
-		}
+	if len(o.metadata) > 0 {
+		body := map[string]any{"lease": o.Lease, "ttl_ms": o.TTLMS, "owner": o.Owner, "metadata": o.metadata}
+		create := request{path: "/v1/leases", body: body, about: subject{lease: o.Lease}, since: o.since, until: now() + timeout}
 		answer, err := c.call(ctx, create)
 		if err != nil {
 			return nil, err
 		}
 		lease.startRenewals(answer)
-		if past.cancelAgain != nil {
-			past.cancelAgain()
-			past.cancelAgain = nil
-		}
 	}
+	about := subject{lease: o.Lease, requestID: o.RequestID, locks: o.Locks, isOneOf: o.hasOr, isOnce: o.Once != ""}
+	call := request{path: "/v1/acquire", about: about, since: o.since, until: now() + timeout, mayQueue: queue}
+	if o.isJob {
+		call.path = "/v1/start"
+	}
+	wait := min(max(until-now(), time.Millisecond), longestWait)
 	if queue {
-		wait := min(max(until-now(), time.Millisecond), longestWait)
 		o.WaitMS = milliseconds(wait)
-		call.until = until + c.timeout
-		// Keep each HTTP request short. If a node grants the lock and then hangs, the client must learn of the grant
-		// soon.
-		call.wait = min(wait, min(o.ttl/2, longestPoll))
 	}
-	call.body = o.body()
-	var answer *reply
-	for answer == nil || answer.Granted == nil || !*answer.Granted {
-		undecidedID = o.RequestID
-		if answer, err = c.call(ctx, call); err != nil {
-			return nil, err
+	call.body, undecidedID = o.body(), o.RequestID
+	answer, err := c.call(ctx, call)
+	for err == nil && !*answer.Granted {
+		if !isQueued {
+			// The cluster counts the wait from the first request, which may have waited for its turn in the client.
+			isQueued, call.mayQueue, call.until = true, false, max(until, answer.sent+wait)+c.timeout
+			// Keep each HTTP request short. If a node grants the lock and then hangs, the client must learn of the grant
+			// soon.
+			call.wait = min(wait, o.ttl/2, longestPoll)
 		}
+		answer, err = c.call(ctx, call)
+	}
+	if err != nil {
+		return nil, err
 	}
 	if o.hasOr {
 		// The lease shares o, and may be renewing.
@@ -199,6 +193,19 @@ func (c *Client) acquire(
 	}
 	lock.leakWarning = runtime.AddCleanup(lock, warnOfLeak, lease)
 	return lock, nil
+}
+
+// explainEnd returns the error of a wait whose context has ended. blocked is why the lock was last not free, or nil.
+func (o *order) explainEnd(ctx context.Context, err error, blocked *Error) error {
+	// A response can arrive just as ctx is done. Then that counts.
+	if blocked != nil && errors.Is(err, context.DeadlineExceeded) {
+		err = blocked
+	}
+	err = o.explain(err)
+	if busy, found := errors.AsType[*Error](err); found && (errors.Is(err, ErrHeld) || isAfterRestore(err)) {
+		busy.cause = ctx.Err()
+	}
+	return err
 }
 
 // explain rewrites an error of the HTTP API so that it uses the terms of this client.

@@ -1,6 +1,7 @@
 package palisadetest
 
 import (
+	"slices"
 	"sync"
 	"time"
 
@@ -201,6 +202,17 @@ func (t *table) holderOf(name string) *claim {
 	t.mutex.Lock()
 	defer t.mutex.Unlock()
 	return t.holders[name]
+}
+
+func (t *table) countWaiters(name string) (count int) {
+	t.mutex.Lock()
+	defer t.mutex.Unlock()
+	for _, c := range t.queue {
+		if slices.Contains(c.names, name) {
+			count++
+		}
+	}
+	return count
 }
 
 func (t *table) verdict(name string, token int64) string {

@@ -1,6 +1,7 @@
 package palisadetest
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
@@ -20,6 +21,10 @@ import (
 const ttl = 24 * time.Hour
 
 const maxLocks = 1024
+
+const defaultTimeoutMS = "55000"
+
+const whyNotFree = " is held by another client, or within a minimum hold"
 
 var lastPosition atomic.Int64
 
@@ -151,12 +156,18 @@ func (t transport) acquire(r *http.Request, body request, job *job) (object, err
 		minimumHold: time.Duration(body.MinimumHoldMS) * time.Millisecond, job: job,
 	})
 
-	// If the request times out first, the client repeats it, and the claim keeps its place.
+	pollMS, err := strconv.Atoi(cmp.Or(r.Header.Get("Palisade-Timeout-Ms"), defaultTimeoutMS))
+	if err != nil {
+		return nil, err
+	}
 	timer := time.NewTimer(time.Until(c.until))
 	defer timer.Stop()
 	select {
 	case <-c.decided:
 	case <-timer.C:
+	case <-time.After(time.Duration(pollMS) * time.Millisecond):
+		// The client repeats the request, and the claim keeps its place.
+		return object{"code": "still_waiting", "granted": false}, nil
 	case <-r.Context().Done():
 		return nil, r.Context().Err()
 	}
@@ -176,7 +187,7 @@ func (t transport) acquire(r *http.Request, body request, job *job) (object, err
 	if body.WaitMS == 0 {
 		code = "lock_held"
 	}
-	return object{"code": code, "detail": strings.Join(names, ", ") + " is held by another client, or within a minimum hold"}, nil
+	return object{"code": code, "detail": strings.Join(names, ", ") + whyNotFree}, nil
 }
 
 func (t transport) renew(body request) object {
@@ -213,7 +224,11 @@ func (t transport) view(name string) object {
 			}
 		}
 	}
-	return object{"lock": name, "holders": holders}
+	view := object{"lock": name, "holders": holders}
+	if waiters := t.table.countWaiters(name); waiters > 0 {
+		view["queue_length"], view["blocked_by"], view["first_waits_for"] = waiters, "held", object{"detail": name + whyNotFree}
+	}
+	return view
 }
 
 func notImitated(what string) object {

@@ -1,0 +1,63 @@
+package palisade
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// How long before a context's deadline the client first reads the lock, at most.
+	earliestObstacleRead = time.Second
+	// A read that begins later than this before the deadline is unlikely to get its response.
+	latestObstacleRead = 2 * time.Millisecond
+)
+
+// obstacle finds out why a wait is not granted, shortly before the deadline of its context. A node gives the reason only
+// when the wait times out there, and without it a lock that is held looks like a cluster that is unavailable.
+type obstacle struct {
+	timer *time.Timer
+	// The error that an acquire without a wait would have got, or nil.
+	refusal atomic.Pointer[Error]
+	isOver  atomic.Bool
+}
+
+// watchObstacle sends nothing unless the wait lasts almost until the deadline. Call stop after the wait.
+func (c *Client) watchObstacle(ctx context.Context, name string) *obstacle {
+	b := &obstacle{}
+	deadline, found := ctx.Deadline()
+	if !found {
+		return b
+	}
+	lead := min(time.Until(deadline)/2, earliestObstacleRead)
+	b.timer = time.AfterFunc(time.Until(deadline)-lead, func() {
+		// On a slow cluster, the request may not be in the queue yet. So read again.
+		for ; lead >= latestObstacleRead && sleep(ctx, time.Until(deadline)-lead) == nil && !b.isOver.Load(); lead /= 2 {
+			if view, err := c.view(ctx, name); err == nil && view.QueueLength > 0 && view.BlockedBy != "" {
+				b.refusal.Store(refusalIn(view))
+				return
+			}
+		}
+	})
+	return b
+}
+
+func (b *obstacle) stop() {
+	if b.timer != nil {
+		b.timer.Stop()
+		b.isOver.Store(true)
+	}
+}
+
+// refusalIn returns why the waiters of a lock are not granted it.
+func refusalIn(view *reply) *Error {
+	problem := &reply{Code: "lock_held", Reason: view.BlockedBy, Detail: view.Lock + " is not free"}
+	if view.BlockedBy == "restored" {
+		problem.Code = "held_back"
+	}
+	// It is absent if it is about a lock that the access token may not read.
+	if view.FirstWaitsFor != nil {
+		problem.Detail = view.FirstWaitsFor.Detail
+	}
+	return refused(problem, false)
+}
