@@ -121,14 +121,14 @@ func (c *Client) call(ctx context.Context, r request) (*reply, error) {
 	if a.attempt == 0 {
 		a.attempt = attemptTime
 	}
+	began := now()
 	if a.since == 0 {
-		a.since = now()
+		a.since = began
 	}
 	// A lease stays with the access token that works. While an issuer is down, nodes may not know its new key.
 	a.keepsToken = r.isRenewal || r.isRelease || r.wait > 0 || r.path == "/v1/update"
-	warnAt := now() + c.timeout
+	warnAt := began + c.timeout
 	for round, pauseLimit := 0, firstPause; ; round, pauseLimit = round+1, min(2*pauseLimit, longestPause) {
-		began := now()
 		pause, isOver := a.askAll(ctx)
 		if isOver {
 			return a.answer, a.err
@@ -156,6 +156,7 @@ func (c *Client) call(ctx context.Context, r request) (*reply, error) {
 		if err := sleep(ctx, max(pause, min(jittered, left/2))); err != nil {
 			return nil, a.giveUp(err)
 		}
+		began = now()
 		// A single address may be a load balancer. Then a second short attempt is likely to reach another node.
 		if round > 0 || len(c.nodes) > 1 {
 			a.attempt = max(a.attempt, min(2*a.attempt, longestAttempt))
@@ -185,27 +186,14 @@ func (a *call) askAll(ctx context.Context) (pause time.Duration, isOver bool) {
 func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Duration, isOver bool) {
 	c := a.client
 	if a.wait == 0 && !a.isRenewal {
-		queued, turns := now(), c.requests
+		turns := c.requests
 		if a.isRelease || a.uncertain { // Behind new acquires, these would keep locks held in vain.
 			turns = c.urgentRequests
 		}
-		select {
-		case turns <- struct{}{}:
-			defer a.keepTurn(turns)()
-		case <-ctx.Done():
-			a.err = a.giveUp(ctx.Err())
+		if a.err = a.takeTurn(ctx, turns); a.err != nil {
 			return 0, true
 		}
-		// The wait for a turn does not count against the timeout, unless the cluster has been failing all that time.
-		// A release then still gets the rest of its own time, which can be longer.
-		isDown := now()-queued > c.timeout && c.hasFailedFor(c.timeout)
-		if isDown && !a.isRelease {
-			a.err = a.giveUp(nil)
-			return 0, true
-		}
-		if !isDown && a.until != 0 {
-			a.until += now() - queued
-		}
+		defer a.keepTurn(turns)()
 	}
 	sent := now()
 	if a.began == 0 {
@@ -311,6 +299,33 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 		n.recordFailure()
 	}
 	return pause, false
+}
+
+// takeTurn waits until the call may send a request. After an error, it has no turn.
+func (a *call) takeTurn(ctx context.Context, turns chan struct{}) error {
+	select {
+	case turns <- struct{}{}:
+		return nil // Without reading the clock, which is a system call.
+	default:
+	}
+	queued := now()
+	select {
+	case turns <- struct{}{}:
+	case <-ctx.Done():
+		return a.giveUp(ctx.Err())
+	}
+	// The wait for a turn does not count against the timeout, unless the cluster has been failing all that time.
+	// A release then still gets the rest of its own time, which can be longer.
+	waited := now() - queued
+	isDown := waited > a.client.timeout && a.client.hasFailedFor(a.client.timeout)
+	if isDown && !a.isRelease {
+		<-turns
+		return a.giveUp(nil)
+	}
+	if !isDown && a.until != 0 {
+		a.until += waited
+	}
+	return nil
 }
 
 // keepTurn returns the function that gives the call's turn back. A request that queues gives it back earlier.

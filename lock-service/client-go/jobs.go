@@ -128,6 +128,7 @@ func (l *Lock) finish(ctx context.Context, workErr error) error {
 	_, err := lease.client.call(context.WithoutCancel(ctx), finish)
 	var e *Error
 	if !errors.As(err, &e) {
+		l.hasLeaseEnded.Store(len(lease.order.metadata) == 0)
 		return nil
 	}
 	// After a lost answer, later holds may have pushed a recorded result out of the history.

@@ -8,6 +8,7 @@ import (
 	"runtime"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -222,6 +223,8 @@ type Lock struct {
 	unlock      sync.Once
 	result      error
 	leakWarning runtime.Cleanup
+	// Set when a job's result has freed the lock. A lease that the acquire has created ends with its lock.
+	hasLeaseEnded atomic.Bool
 	// Has an element while a call of SetValue sends requests. Only that call uses valuePosition.
 	updating chan struct{}
 	// The position of the grant, or of the last update.
@@ -274,6 +277,10 @@ func (l *Lock) TokenOf(name string) int64 {
 func (l *Lock) Unlock(ctx context.Context) error {
 	l.unlock.Do(func() {
 		l.leakWarning.Stop()
+		if l.hasLeaseEnded.Load() {
+			l.result = l.Check()
+			return
+		}
 		lost := l.Check()
 		l.result = l.lease.release(context.WithoutCancel(ctx))
 		if lost != nil {

@@ -35,7 +35,7 @@ func (c *Client) wait(ctx, parent context.Context, o *order) (*Lock, error) {
 	}
 	// An earlier call whose context has ended may have acquired these locks, which the client now frees in the
 	// background. Let that finish first. Otherwise, a request that does not wait would find the locks held.
-	for waitUntil := now() + releaseTimeout; o.wait == 0 && c.isFreeing(o.Locks) && now() < waitUntil; {
+	for o.wait == 0 && c.isFreeing(o.Locks) && now() < until+releaseTimeout {
 		if sleep(ctx, time.Millisecond) != nil {
 			break
 		}

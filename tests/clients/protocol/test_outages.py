@@ -79,9 +79,9 @@ def test_lease_with_metadata_is_revoked_after_a_job(user: User) -> None:
     assert [it["kind"] for it in user.ok("observations")["all"]] == ["waiting", "acquired", "released"]
 
 
-@pytest.mark.without("go", "python", "python-sync")
+@pytest.mark.without("python", "python-sync")
 def test_job_without_metadata_needs_no_revocation(user: User) -> None:
-    """The other clients revoke every lease."""
+    """Python revokes every lease."""
     user.open(healthy)
     assert "ok" in user.once()
     user.program.close()  # This waits for revocations in the background.
