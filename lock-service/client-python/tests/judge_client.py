@@ -161,7 +161,7 @@ class User:
             calls |= {"count_held": self.count_held, "once": self.once, "close": self.close}
             calls |= {"lead": self.lead, "election": self.election_state, "end_work": self.end_work}
             calls |= {"watch": self.watch, "fake": self.control_fake, "observations": self.list_observations}
-            calls |= {"settings": self.settings, "history": self.history}
+            calls |= {"settings": self.settings, "history": self.history, "nested": self.nested}
             result = await calls[request["f"]](request)
         except BaseException as error:
             say({"id": number, "error": kind_of(error), "message": str(error) or type(error).__name__})
@@ -240,6 +240,21 @@ class User:
             self.end_wait = None
         self.token = lock.token
         return {"token": self.token}
+
+    async def nested(self, request: dict[str, Any]) -> dict[str, int]:
+        options = {"ttl": request["ttl_ms"] / 1000, "timeout": request["timeout_ms"] / 1000}
+        outer, inner = (self.client.lock(request[name], **options) for name in ("name", "inner"))
+
+        def nest_in_thread() -> None:
+            with outer, inner:
+                pass
+
+        if IS_BLOCKING:
+            await call(nest_in_thread)
+        else:
+            async with outer, inner:
+                pass
+        return {}
 
     async def once(self, request: dict[str, Any]) -> dict[str, Any]:
         attempt: dict[str, Any] = {}
@@ -356,7 +371,8 @@ class User:
     async def take_many(self, request: dict[str, Any]) -> dict[str, Any]:
         tally, ttl = Tally(), request["ttl_ms"] / 1000
         names = [f"{request['prefix']}{number}" for number in range(request["count"])]
-        locks = [self.client.lock(name, *request.get("and", []), ttl=ttl) for name in names]
+        timeout = request["timeout_ms"] / 1000 if "timeout_ms" in request else None
+        locks = [self.client.lock(name, *request.get("and", []), ttl=ttl, timeout=timeout) for name in names]
         taken = await asyncio.gather(*(tally.count(call(lock.acquire)) for lock in locks))
         self.taken += [lock for lock in taken if lock is not None]
         return tally.answer()

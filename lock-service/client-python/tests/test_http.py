@@ -30,7 +30,7 @@ import httpx
 import palisade
 from cluster import PATIENCE, eventually
 from palisade import _call, _delivery
-from test_retries import GRANT, LEASE, Nodes, complete
+from test_retries import GRANT, LEASE, STILL_WAITING, Nodes, complete
 
 VIEW = json.dumps({"lock": "a", "holders": [], "position": "1.0"}).encode()
 LONG = {"ttl_ms": 600_000, "renew_after_ms": 200_000}
@@ -239,13 +239,14 @@ class Both:
 
     def count_connections_of_waits(self, longest_idle):
         def answer(head, body, connection):
-            if body.get("wait_ms") == 0:
-                return response(b'{"code": "lock_held", "detail": "taken"}')
-            if body.get("wait_ms"):
+            if "wait_ms" in body and body["lease"] not in queued:
+                queued.add(body["lease"])
+                return response(b'{"granted": false}')
+            if "wait_ms" in body:
                 used.add(connection)
             return response(json.dumps(complete(head.split()[1], body, {**GRANT, **LONG})).encode())
 
-        used, client = set(), self.client(RawServer(self, answer).url)
+        used, queued, client = set(), set(), self.client(RawServer(self, answer).url)
         locks = [client.lock("a", ttl=600) for _ in range(3)]
         with mock.patch(f"{self.module}.LONGEST_IDLE_BEFORE_WAIT", longest_idle):
             with mock.patch.object(_call, "ATTEMPT", PATIENCE):
@@ -303,8 +304,6 @@ class Both:
                 stop.set()
                 ends.append(connection.recv(1))
                 return b""
-            if body.get("wait_ms") == 0:
-                return response(b'{"code": "lock_held", "detail": "taken"}')
             return response(json.dumps(complete(head.split()[1], body, LONG)).encode())
 
         stop, ends = threading.Event(), []
@@ -386,16 +385,16 @@ class Threads(Both, unittest.TestCase):
 
     def test_wait_is_repeated_at_once_if_a_load_balancer_cuts_it(self):
         def answer(_, path, body):
-            if body.get("wait_ms") == 0:
-                return 409, {"code": "lock_held", "detail": "taken"}
-            if body.get("wait_ms") and not cut:
+            if len(nodes.requests) == 1:
+                return STILL_WAITING
+            if not cut:
                 time.sleep(1.1)
                 cut.append(True)
                 return 502, b"<html>"
             return 200, GRANT
 
-        cut = []
-        client = self.client(Nodes(self, 1, answer).urls)
+        cut, nodes = [], Nodes(self, 1, answer)
+        client = self.client(nodes.urls)
         with mock.patch.object(client._cluster.nodes, "take_retry", return_value=True) as take_retry:
             with mock.patch.object(_call.Call, "_allowed", return_value=PATIENCE), client.lock("a", ttl=600):
                 self.assertEqual((cut, take_retry.call_count), ([True], 0))

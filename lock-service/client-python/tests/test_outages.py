@@ -10,7 +10,7 @@ from unittest import mock
 
 import palisade
 from cluster import PATIENCE
-from palisade import _call
+from palisade import _call, _delivery
 from test_retries import Nodes
 
 TASKS = 300
@@ -20,6 +20,10 @@ GRANT = {**LEASE, "granted": True}
 
 
 class Outages(unittest.TestCase):
+    def setUp(self) -> None:
+        # A busy machine must not make an acquire look queued, because it would then give up its turn.
+        self.enterContext(mock.patch.object(_delivery, "QUEUED_AFTER", PATIENCE))
+
     def test_many_threads_share_few_connections(self) -> None:
         nodes = Nodes(self, 1, lambda *_: (200, GRANT))
         client = palisade.Client(nodes.urls, timeout=PATIENCE)

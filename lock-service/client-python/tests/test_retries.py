@@ -25,6 +25,7 @@ from palisade import _call, _nodes, _threads
 Request = dict[str, Any]
 LEASE = {"ttl_ms": 15000, "renew_after_ms": 5000}
 GRANT = {**LEASE, "granted": True}
+STILL_WAITING = 409, {"granted": False}
 NO_LEADER = {"code": "no_leader", "retryable": True, "outcome": "not_applied", "detail": "no leader"}
 OVERLOADED = {
     "code": "overloaded",
@@ -149,8 +150,8 @@ class Retries(unittest.TestCase):
         rounds = 50  # If the time of an attempt doubled in each, it would soon be too long for a socket.
 
         def answer(_: int, path: str, body: Request) -> Any:
-            if path == "/v1/acquire" and not body["wait_ms"]:
-                return 409, {"code": "lock_held", "detail": "taken"}
+            if len(nodes.requests) == 1:
+                return STILL_WAITING
             return None if path == "/v1/acquire" and len(nodes.requests) < rounds else (200, GRANT)
 
         nodes = Nodes(self, 1, answer)
@@ -168,7 +169,7 @@ class Retries(unittest.TestCase):
         def answer(_: int, path: str, body: Request) -> Any:
             if path != "/v1/acquire":
                 return 200, LEASE
-            return None if body["wait_ms"] else (409, {"code": "lock_held", "detail": "taken"})
+            return None if len(nodes.requests) > 1 else STILL_WAITING
 
         def connect_once(*arguments: Any, **options: Any) -> Any:
             if nodes.connections:

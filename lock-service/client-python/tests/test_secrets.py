@@ -22,7 +22,7 @@ import httpx
 import palisade
 from cluster import PATIENCE, eventually
 from palisade import _delivery, _keeper
-from test_retries import GRANT, Nodes, Request
+from test_retries import GRANT, STILL_WAITING, Nodes, Request
 
 TOKEN = os.urandom(16).hex()
 LOGIN = base64.b64encode(f"me:{TOKEN}".encode()).decode()
@@ -83,7 +83,7 @@ class Secrets(unittest.TestCase):
     def answer(self, _: int, path: str, body: Request) -> Any:
         if path != "/v1/acquire":
             return 200, GRANT
-        return self.on_wait() if body["wait_ms"] else (409, {"code": "lock_held", "detail": "taken"})
+        return self.on_wait() if self.nodes.bodies(path).count(body) > 1 else STILL_WAITING
 
     def client(self, kind: Any = palisade.Client, **options: Any) -> Any:
         return kind(self.nodes.urls, token=TOKEN, headers={"x-gateway": TOKEN}, **{"timeout": PATIENCE, **options})

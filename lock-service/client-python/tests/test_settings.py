@@ -53,8 +53,6 @@ class Tokens(unittest.TestCase):
                 return 401, UNAUTHENTICATED
             if path != "/v1/acquire":
                 return 200, GRANT
-            if not body["wait_ms"]:
-                return 409, {"code": "lock_held", "detail": "taken"}
             change = next(changes, None)
             if change is None:
                 return 200, GRANT
@@ -66,7 +64,7 @@ class Tokens(unittest.TestCase):
         nodes = Nodes(self, 2, answer)
         with palisade.Client(nodes.urls, token=self.file).lock("a") as lock:
             self.assertEqual(lock.token, 7)
-        waits = [body for body in nodes.bodies("/v1/acquire") if body["wait_ms"]]
+        waits = nodes.bodies("/v1/acquire")
         self.assertEqual(len({body["request_id"] for body in waits}), 1, "it has kept its place")
 
 

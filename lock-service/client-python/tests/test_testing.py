@@ -137,7 +137,7 @@ class Agreement:
         lock = self.client.lock(self.name, stop=stop)
         with ThreadPoolExecutor() as pool:
             waiter = pool.submit(lock.acquire)
-            eventually("it waits", lambda: lock._lease.waits_until)
+            eventually("it waits", lambda: lock._lease.undecided)
             stop.set()
             self.assertIsInstance(waiter.exception(), palisade.Stopped)
         self.cluster.free(self.name)

@@ -1,8 +1,7 @@
 """Decides which requests acquire a lock. `Lock` and `AsyncLock` send them.
 
-Each lock object has its own lease. If the lock is free, a single request creates the lease and acquires the lock. If
-somebody else holds the lock, the client creates the lease first and renews it during the wait. So a program that is
-killed leaves the queue within its TTL. A lease with metadata is always created first.
+Each lock object has its own lease. A single request creates the lease, and acquires the lock or waits for it. Nodes
+renew that lease during the wait. Only a lease with metadata is created first, and the client renews it from then on.
 """
 
 from __future__ import annotations
@@ -14,15 +13,13 @@ import random
 from collections.abc import Callable
 
 from ._background import CHECK_INTERVAL, now, warn
-from ._call import ATTEMPT
+from ._call import ATTEMPT, DECISIONS
 from ._cluster import Cluster
 from ._errors import LockHeld, Refused, RunFailed, Stopped, Unavailable
 from ._lease import Lease
 from ._renewal import Renewal
 from ._request import LEASE_IS_GONE, Json, Request
 
-# The longest time that the cluster lets a request wait in a queue. After this time, the client queues again.
-LONGEST_WAIT = 24 * 3600.0
 # The longest time that one HTTP request waits at a node. A longer wait consists of several HTTP requests.
 LONGEST_POLL = 50.0
 # After this time, a caller that waits for a lock that it has acquired itself gets a warning.
@@ -43,13 +40,13 @@ class Acquisition:
         self._until = math.inf if self._options.timeout is None else now() + self._options.timeout
         self._lease_fields = {"ttl_ms": math.ceil(self._options.ttl * 1000), "owner": self._options.owner}
         self.is_done = self.must_end_lease = False
-        # Whether the lock was found taken, so that the next acquire request waits in its queue.
-        self._must_queue = False
         # Whether the lease was created by a request of its own, and so outlives a refused acquire request.
         self._has_lease = False
         # Whether the last request is in the queue, and whether one was given up that may have had an effect.
         self._is_queued = self._maybe_applied = False
         self._is_in_outage = False
+        # Since when the nodes have been rejecting the access token of a request that waits.
+        self._rejected_since = math.inf
         # The last rejection that has said why the lock is not free, if that was the wait after a restore.
         self._restore: Refused | None = None
         # The secret and id of a request that was given up. The cluster may grant it after the outage.
@@ -75,62 +72,71 @@ class Acquisition:
         self._sent, self.must_end_lease = now(), False
         if self._renewal is not None:
             return self._renewal.request
-        if self._lease.secret is None:
-            self._began, self._has_lease, self._request = self._sent, False, None
-            self._lease.choose_secret()
         if self._request is None:
-            is_lease_first = (self._must_queue or self._options.metadata) and not self._has_lease
-            self._request = self._lease_request() if is_lease_first else self._acquire_request()
+            self._began, self._request = self._sent, self._new_request()
             self._request.since, self._request.check_stop = self._lease.since, self._check_stop
+            if self._is_in_outage and self._until < self._sent + self._nodes.timeout:
+                self._request.until = max(self._until, self._sent + ATTEMPT)
         return self._request
 
     def record(self, reply: Json) -> None:
+        self._is_in_outage, self._rejected_since = False, math.inf
         if self._renewal is not None:
             self._renewal.record(reply)
             self._finish()
+        elif self._abandoned is not None:
+            self._abandoned = self._request = None
         elif self._lease.undecided is None:
-            self._has_lease, self._request, self._is_in_outage = True, None, False
+            self._has_lease, self._request = True, None
             self._lease.extend_wait(self._sent, reply)
-            self._cancel_abandoned()
-        elif reply.get("granted"):
-            if ticket := self._lease.record_grant(self._sent, reply):
-                self._renewal = Renewal([ticket])
-            else:
-                self._finish()
+        elif not reply.get("granted"):
+            self._keep_waiting()
+        elif ticket := self._lease.record_grant(self._sent, reply):
+            self._renewal = Renewal([ticket])
         else:
-            self._is_queued = True
+            self._finish()
 
     def record_error(self, error: Refused | Unavailable) -> None:
         if self._renewal is not None:
             self._renewal.record_error(error)
             self._finish()
+        elif self._abandoned is not None:
+            self._request = None
+            if isinstance(error, Unavailable):
+                self._wait_through_outage(error)
+            else:
+                self._abandoned = None  # If this refusal matters, the acquire gets it too.
         elif isinstance(error, Refused) and self._may_get_new_token(error):
             self._resume_at = now() + 1
         else:
             self._begin_again(error)
 
-    def _lease_request(self) -> Request:
-        metadata = {"metadata": self._options.metadata} if self._options.metadata else {}
-        body = {**self._lease_fields, **metadata, "lease": self._lease.secret}
-        request = Request("/v1/leases", body, traceparent=self._traceparent())
-        if self._is_in_outage and self._until < now() + self._nodes.timeout:
-            request.until = max(self._until, now() + ATTEMPT)
-        return request
-
-    def _acquire_request(self) -> Request:
-        wait = min(max(self._until - now(), 0.001), LONGEST_WAIT) if self._must_queue else 0.0
+    def _new_request(self) -> Request:
+        if self._abandoned is not None:
+            # The background tries to cancel it for only one TTL, and the outage may be longer.
+            body: Json = {"lease": self._abandoned[0], "request_id": self._abandoned[1]}
+            return Request("/v1/cancel", body, traceparent=self._traceparent())
+        if self._lease.secret is None:
+            self._has_lease = False
+            self._lease.choose_secret()
+        body = {**self._lease_fields, "lease": self._lease.secret}
+        if self._options.metadata and not self._has_lease:
+            return Request("/v1/leases", {**body, "metadata": self._options.metadata}, traceparent=self._traceparent())
         self._lease.undecided = os.urandom(16).hex()
-        ids = {"lease": self._lease.secret, "request_id": self._lease.undecided, "wait_ms": math.ceil(wait * 1000)}
-        body = {**self._lease_fields, **self._options.request, **self._options.wanted, **ids}
-        request = Request(
-            "/v1/acquire" if self._options.job is None else "/v1/start", body, traceparent=self._traceparent()
-        )
-        if wait:
-            request.until = self._until + self._nodes.timeout
-            # Keep each HTTP request short. If a node grants the lock and then hangs, the client must learn of the grant
-            # soon.
-            request.wait = min(wait, self._options.ttl / 2, LONGEST_POLL)
-        return request
+        body |= {**self._options.request, **self._options.wanted, "request_id": self._lease.undecided}
+        path = "/v1/acquire" if self._options.job is None else "/v1/start"
+        # Only the cluster knows whether the caller's own locks are in the way: it may still grant a second shared lock.
+        if self._options.timeout == 0 or self._own_obstacle(_is_kept_by):
+            return Request(path, {**body, "wait_ms": 0}, traceparent=self._traceparent())
+        return Request(path, body, may_wait_until=self._until, traceparent=self._traceparent())
+
+    def _keep_waiting(self) -> None:
+        """The cluster has queued the request. From now on, its polls are long, and outlast outages."""
+        if not self._is_queued and (request := self._request) is not None:
+            self._is_queued, request.may_wait_until = True, None
+            request.until = max(self._until, now()) + self._nodes.timeout
+            # If a node grants the lock and then hangs, the client must learn of the grant soon.
+            request.wait = min(max(self._until - now(), 0.001), self._options.ttl / 2, LONGEST_POLL)
 
     def _traceparent(self) -> str | None:
         return self._options.traceparent or self._lease.reporter.traceparent
@@ -147,36 +153,40 @@ class Acquisition:
     def _may_get_new_token(self, error: Refused) -> bool:
         """While an access token is being replaced, the nodes may reject it for a while.
 
-        A request that waits is then repeated, because it keeps its place in the queue as long as the lease lives.
+        A request that waits is then repeated for one TTL, so that it keeps its place in the queue.
         """
-        is_waiting = self._request is not None and self._request.wait > 0 and now() < self._lease.waits_until
-        return is_waiting and error.code == "unauthenticated" and self._nodes.credentials.has_file
+        has_waited = self._is_queued or (self._request is not None and self._request.seems_queued)
+        if not (has_waited and error.code == "unauthenticated" and self._nodes.credentials.has_file):
+            return False
+        self._rejected_since = min(self._rejected_since, now())
+        return now() < self._rejected_since + self._options.ttl
 
     def _begin_again(self, error: Refused | Unavailable) -> None:
         """Prepares another acquire request, if the error allows one."""
-        lease, has_queued = self._lease, self._must_queue
-        error.maybe_applied |= self._is_queued and isinstance(error, Unavailable)
-        self._request, self._must_queue, self._is_queued = None, True, False
+        lease, body = self._lease, self._request and self._request.body
+        was_try = bool(body and body.get("wait_ms") == 0)
+        if isinstance(error, Unavailable) or error.code not in DECISIONS:
+            error.maybe_applied |= self._is_queued
+        self._request, self._is_queued = None, False
         if isinstance(error, Refused) and error.code in (*IS_TAKEN, "wait_timeout"):
             self._restore = error if error.code == "held_back" or error.problem.get("reason") == "restored" else None
         if not error.maybe_applied:
             lease.undecided = None
-            if not has_queued and not self._options.metadata:
-                lease.forget_secret()  # No lease was created.
+            if not self._options.metadata:
+                lease.forget_secret()  # The lease has ended with its only request, if it was created at all.
         if isinstance(error, Unavailable):
             if lease.secret and lease.undecided:
                 self._abandoned = lease.secret, lease.undecided
             lease.end_later()  # Waiting for that would take the caller past its timeout.
             self._wait_through_outage(error)
-        elif error.code in IS_TAKEN and not has_queued and now() < self._until:
+        elif error.code in IS_TAKEN and was_try and now() < self._until:
             self._refuse_to_wait_for_oneself()
-            return
         # If an administrator ended the lease, the client must not queue again.
         elif error.code not in WAIT_IS_OVER or error.problem.get("lease_end") == "lease_revoked_by_id":
             raise self._explain(error) from None
         elif self._until - now() < 1:
             raise self._explain(error) from None
-        elif lease.secret is not None:
+        else:
             self._resume_at = now() + random.random()
         self.must_end_lease = True
 
@@ -190,13 +200,6 @@ class Acquisition:
         self._is_in_outage = True
         # Pause, because some errors come at once, for example errors about certificates.
         self._resume_at = min(max(self._began + self._nodes.timeout, now() + random.random()), self._until)
-
-    def _cancel_abandoned(self) -> None:
-        """The first cancel is tried for only one TTL, and the outage may have been longer."""
-        if self._abandoned is not None:
-            (secret, request_id), self._abandoned = self._abandoned, None
-            body = {"lease": secret, "request_id": request_id}
-            self._local.keeper.end_later([Request("/v1/cancel", body, until=now() + self._options.ttl)])
 
     def _check_stop(self) -> None:
         """Raises an exception if the program has set `stop`, or no longer wants the lock."""
@@ -221,14 +224,14 @@ class Acquisition:
 
     def _own_obstacle(self, is_own: Callable[[Lease, object], bool]) -> str | None:
         """Returns the name of a lock if the caller's own leases are enough to prevent the grant."""
-        leases = list(self._local.keeper.leases.values())
-        held = [lock for other in leases if is_own(other, self._lease.caller) for lock in other.options.locks]
         blocked = []
         for lock in self._options.locks:
+            leases = [it for it in self._local.keeper.holders_of(lock["name"]) if is_own(it, self._lease.caller)]
             # A lock without permits counts as infinitely many.
             own = sum(
                 each.get("permits", 1) if "limit" in each and "limit" in lock else math.inf
-                for each in held
+                for other in leases
+                for each in other.options.locks
                 if each["name"] == lock["name"]
             )
             if own and own + lock.get("permits", 1) > lock.get("limit", 0):

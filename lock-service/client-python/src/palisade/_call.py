@@ -23,6 +23,9 @@ ATTEMPT, LONGEST_ATTEMPT = 1.0, 60.0
 # slow, rather than one node dead. Each later delivery of the call then gets at least `SLOW_ATTEMPT`. The first goes to
 # the node that said so last, because that node is not silent.
 SLOW_ANSWERS, SLOW_ATTEMPT = 2, 3.0
+# A node says that an acquire is queued only when the delivery's time is up. So the client waits this many times as long
+# for the response to an acquire that may wait, to allow for a slow network.
+FIRST_POLL_FACTOR = 1.4
 FIRST_PAUSE = 0.05
 LONGEST_PAUSE = 1.0
 # The longest pause that a node may ask for.
@@ -130,6 +133,12 @@ class Call:
         node, self._next_node = self._next_node or nodes.choose(self._asked), None
         self._token = self._token_header(node)
         headers = {**self._headers, "authorization": self._token} if self._token else self._headers
+        if request.may_wait_until is not None:
+            request.fix_wait()
+            left = self._ends_at - time
+            delivery = Delivery(nodes, node, request, headers, min(limit, left / FIRST_POLL_FACTOR))
+            delivery.limit = min(limit * FIRST_POLL_FACTOR + nodes.slack(), left)
+            return delivery
         delivery = Delivery(nodes, node, self._request, headers, limit)
         # A wait lasts half of the TTL, and slack extends it to at most three quarters. The node is not told.
         delivery.limit = max(limit, min(limit + nodes.slack(), 1.5 * self._request.wait, self._ends_at - time))

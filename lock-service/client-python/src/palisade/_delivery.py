@@ -25,6 +25,8 @@ MAX_SILENCE = 15.0
 LONGEST_CONNECT = 1.0
 # How long the client waits for the body of a response after the head has arrived. Nodes send both together.
 LONGEST_BODY = 2.0
+# After this time without a response, an acquire that may wait is probably queued, and gives up its turn.
+QUEUED_AFTER = 0.1
 PROBE = "/healthz"
 LEADER_HEADER = "palisade-leader"
 PROXY_LOGIN = "the proxy returned 407: it requires a valid user and password; set proxy=http://USER:PASSWORD@HOST:PORT"
@@ -55,6 +57,11 @@ class Delivery:
     def __init__(self, nodes: Nodes, node: Node, request: Request, headers: dict[str, str], limit: float) -> None:
         self.node, self.request, self.route, self.limit = node, request, nodes.route, limit
         self.is_long, self.began = request.is_long, now()
+        self.may_wait = request.may_wait_until is not None
+        # How often to call `check`.
+        self.check_interval = QUEUED_AFTER if self.may_wait else CHECK_INTERVAL
+        # Lets the next request of a burst begin. It may be called more than once.
+        self.end_turn: Callable[[], object] = lambda: None
         self._authorities = self.route.tls.authorities
         self.method = "GET" if request.body is None else "POST"
         self.scheme = "https" if node.endpoint.is_https else "http"
@@ -105,7 +112,11 @@ class Delivery:
 
     def check(self) -> None:
         """Raises an exception if a long request should end. Call it regularly until the response has begun."""
-        if self.is_long:
+        seems_queued = self.may_wait and now() - self.began >= QUEUED_AFTER
+        if seems_queued:
+            self.request.seems_queued = True
+            self.end_turn()
+        if self.is_long or seems_queued:
             self.node.waited_at = now()
             if self.node.hung_at > self.began:
                 raise no_answer("the node is unresponsive")
@@ -167,10 +178,12 @@ def append_piece(body: bytearray, piece: bytes) -> None:
         raise no_answer("the response is too long")
 
 
-def wait_for_result[T](results: Mailbox[T | Exception], seconds: float, check: Callable[[], object]) -> T:
+def wait_for_result[T](
+    results: Mailbox[T | Exception], seconds: float, check: Callable[[], object], interval: float = CHECK_INTERVAL
+) -> T:
     """Waits for what another thread receives, and raises it if it is an exception. Calls `check` regularly."""
     until = now() + seconds
-    while (result := results.get(max(min(until - now(), CHECK_INTERVAL), 0.001))) is None:
+    while (result := results.get(max(min(until - now(), interval), 0.001))) is None:
         check()
         if now() >= until:
             raise no_answer(TIMED_OUT)

@@ -40,6 +40,7 @@ class Exchange:
         except (ConnectionError, ssl.SSLError) as error:
             raise_if_interrupted(error)  # Otherwise read on, because the other side may have said why it has closed.
         request.sock = self._reader = _Reader(connection, now() + delivery.limit, delivery.check)
+        self._reader.interval = delivery.check_interval
         try:
             self.response = response = request.getresponse()
             while response.status < 200:  # Of the interim responses, `begin` skips only 100.
@@ -108,7 +109,7 @@ class _Reader(io.RawIOBase):
     """Reads until a deadline, and calls `check` regularly. The timeout of a socket limits only each single read."""
 
     def __init__(self, connection: socket.socket, until: float, check: Callable[[], object]) -> None:
-        self.connection, self.until, self.check = connection, until, check
+        self.connection, self.until, self.check, self.interval = connection, until, check, CHECK_INTERVAL
 
     def makefile(self, _mode: str) -> io.BufferedReader[_Reader]:
         """This is all that an `HTTPResponse` needs of a socket."""
@@ -120,12 +121,12 @@ class _Reader(io.RawIOBase):
     def readinto(self, buffer: Any) -> int:
         while (left := self.until - now()) > -LONGEST_OVERTIME:
             self.check()
-            self.connection.settimeout(max(min(left, CHECK_INTERVAL), 0.001))
+            self.connection.settimeout(max(min(left, self.interval), 0.001))
             try:
                 return self.connection.recv_into(buffer)
             except TimeoutError as error:
                 raise_if_interrupted(error)
-                if left <= CHECK_INTERVAL:
+                if left <= self.interval:
                     break
         raise no_answer(TIMED_OUT)
 

@@ -84,6 +84,8 @@ class Keeper:
         self._releases = Workers(PARALLEL_RELEASES)
         # By secret. Any thread may add or remove a lease. Each change is a single atomic operation.
         self.leases: dict[str, Lease] = {}
+        # The leases that have got each lock, by their secrets.
+        self._holders: dict[str, dict[str, Lease]] = {}
         # The locks that the background is freeing, and until when a new request for them should wait for that.
         self.freeing: dict[str, float] = {}
         # The secrets of the leases whose `lost` callback needs a thread.
@@ -111,9 +113,25 @@ class Keeper:
             # While Python exits, it may start no thread. A lock then lasts until its first deadline.
             log.warning("%s, so %s will not be renewed", NO_THREAD, lease.options.names)
 
+    def add_holder(self, secret: str, lease: Lease) -> None:
+        for name in lease.tokens:
+            # Call nothing here, or in the loop of `remove`: CPython switches threads at calls.
+            if name not in self._holders:
+                self._holders[name] = {}
+            self._holders[name][secret] = lease
+
+    def holders_of(self, name: str) -> list[Lease]:
+        """Some of these leases may be released or lost by now."""
+        return list(self._holders.get(name, {}).values())
+
     def remove(self, secret: str) -> None:
-        self.leases.pop(secret, None)
+        lease = self.leases.pop(secret, None)
         self._with_callback.discard(secret)
+        for name in lease.tokens if lease else ():
+            if name in self._holders and secret in self._holders[name]:
+                del self._holders[name][secret]
+                if not self._holders[name]:
+                    del self._holders[name]
 
     def end_later(self, requests: list[Request], retry: Retry | None = None, held: Collection[str] = ()) -> None:
         """Sends the requests that end a lease, in the background. Calls `retry` if no node responds."""

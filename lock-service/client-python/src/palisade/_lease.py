@@ -95,6 +95,8 @@ class Keeping(Protocol):
 
     def add(self, secret: str, lease: Lease) -> None: ...
 
+    def add_holder(self, secret: str, lease: Lease) -> None: ...
+
     def remove(self, secret: str) -> None: ...
 
     def check_by(self, time: float) -> None: ...
@@ -169,8 +171,6 @@ class Lease:
         self._grant_end: str | None = None
         # Whether the whole lease has ended with it, so that a revocation frees nothing.
         self._is_gone = False
-        # Until when the lease lives while it waits. This says nothing about a grant.
-        self.waits_until = 0.0
         self._hold_until = math.inf
         self._process: int | None = None
         # The lease's secret, or None if there is no lease.
@@ -281,8 +281,8 @@ class Lease:
         self._keeper.add(self.secret, self)
 
     def extend_wait(self, sent: float, reply: Json) -> None:
-        self.waits_until, renew_at = self._times(sent, reply)
-        self._schedule_renewal(sent, renew_at)
+        """For a lease that was created before its acquire. Nodes renew only the other leases that wait."""
+        self._schedule_renewal(sent, self._times(sent, reply)[1])
 
     def record_grant(self, sent: float, reply: Json) -> Ticket | None:
         """Returns a ticket if the reply may be old, so that only a renewal shows whether the locks are still held."""
@@ -306,6 +306,7 @@ class Lease:
         self._hold_until = now() + options.maximum_hold
         # The keeper treats the lock as held once it has fencing tokens, so set these after `_loss`.
         self._loss, self.tokens, self.undecided = None, tokens, None
+        self._keeper.add_holder(self.secret or "", self)
         self._keeper.check_by(0 if self._grant_end else min(self.deadline, self._hold_until))
 
     # The steps of the keeper.

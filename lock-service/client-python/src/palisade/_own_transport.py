@@ -54,10 +54,15 @@ class OwnTransport:
 
     def send(self, delivery: Delivery, target: Target) -> Response:
         exchange, context = _Exchange(self._transport, delivery, target), contextvars.copy_context()
+
+        def is_long() -> bool:
+            return (delivery.is_long or delivery.request.seems_queued) and not exchange.is_given_up
+
         try:
-            if not start(lambda: context.run(exchange.run), lambda: delivery.is_long and not exchange.is_given_up):
+            if not start(lambda: context.run(exchange.run), is_long):
                 exchange.run()
-            return wait_for_result(exchange.results, target.connect + delivery.limit, delivery.check)
+            seconds = target.connect + delivery.limit
+            return wait_for_result(exchange.results, seconds, delivery.check, delivery.check_interval)
         except BaseException:
             exchange.give_up()
             raise

@@ -19,6 +19,8 @@ from ._errors import Unavailable
 Json = dict[str, Any]
 Position = tuple[int, ...]
 
+# The longest time that the cluster lets a request wait in a queue. After this time, the client queues again.
+LONGEST_WAIT = 24 * 3600.0
 LEASE_IS_GONE = ("lease_ended", "lease_not_found")
 NOT_HELD = (*LEASE_IS_GONE, "token_stale")
 # The routes that grant locks.
@@ -60,7 +62,12 @@ class Request:
     urgent: float | None = None
     # How long the first attempts may take, if not the usual time.
     attempt: float | None = None
-    # How long the request may wait at a node, in the queue of a lock.
+    # Until when an acquire may wait for its locks, as long as no node has said that it is queued. It is sent like a
+    # quick request, because its locks may be free.
+    may_wait_until: float | None = None
+    # Set by a delivery of such an acquire that has had no prompt response.
+    seems_queued: bool = False
+    # How long the request may wait at a node, once it is known to be in the queue of a lock.
     wait: float = 0.0
     # Called before each delivery, and regularly during a long request. It may raise an exception to end the call.
     check_stop: Callable[[], object] = lambda: None
@@ -75,6 +82,11 @@ class Request:
     failure: Unavailable | None = None
     # Set by the call of a release: until when it goes on at least, unless it is interrupted.
     busy_until: float = 0.0
+
+    def fix_wait(self) -> None:
+        """Sets `wait_ms` at the first delivery, which may have waited long for its turn. Retries must not change it."""
+        if self.may_wait_until is not None and self.body is not None and "wait_ms" not in self.body:
+            self.body["wait_ms"] = math.ceil(min(max(self.may_wait_until - now(), 0.001), LONGEST_WAIT) * 1000)
 
     @property
     def is_stream(self) -> bool:

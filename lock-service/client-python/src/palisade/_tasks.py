@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import math
 import sys
 from collections import deque
@@ -11,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from ._background import CHECK_INTERVAL, now
 from ._call import PARALLEL_REQUESTS, Call
-from ._delivery import TIMED_OUT, Delivery, Response, Target, no_answer
+from ._delivery import LONGEST_CONNECT, TIMED_OUT, Delivery, Response, Target, no_answer
 from ._nodes import NoAnswer, Nodes, NotConnected
 from ._request import Json, Request
 from ._secret import clear_inner_frames
@@ -51,8 +52,10 @@ class Tasks:
                 await asyncio.sleep(pause)
             turns = self._urgent_turns if call.is_urgent else self._turns
             has_turn = request.needs_turn and await turns.take(call.queue_until)
+            end_turn = functools.partial(_end_turn, [turns] if has_turn else [])
             try:
                 delivery = call.next_delivery()
+                delivery.end_turn = end_turn
                 response = await self._send(delivery)
                 self.background.follow_leader(delivery)
                 if (reply := call.record_response(delivery, response)) is not None:
@@ -60,8 +63,7 @@ class Tasks:
             except NoAnswer as failure:
                 call.record_failure(delivery, failure)
             finally:
-                if has_turn:
-                    turns.give()
+                end_turn()
 
     async def close(self) -> None:
         if self._sessions is not None:
@@ -83,11 +85,12 @@ class Tasks:
         raise max(failures, key=lambda each: each.is_permanent)
 
     async def _send_in_time(self, delivery: Delivery, target: Target) -> Response:
-        if self._sessions is not None and not delivery.is_long:
+        if self._sessions is not None and not (delivery.is_long or delivery.may_wait):
             return await self._send_once(delivery, target)  # aiohttp limits the time.
         sending = start_task(self._send_once(delivery, target))
+        seconds = LONGEST_CONNECT + delivery.limit
         try:
-            return await wait_for_task(sending, target.connect + delivery.limit, delivery.check)
+            return await wait_for_task(sending, seconds, delivery.check, delivery.check_interval)
         except Exception, asyncio.CancelledError:
             if sending.cancel():  # Its connection must end before the next request begins.
                 await asyncio.wait({sending}, timeout=CHECK_INTERVAL)
@@ -131,14 +134,21 @@ class Turns:
         self._free += 1
 
 
-async def wait_for_task[T](task: asyncio.Future[T], seconds: float, check: Callable[[], object]) -> T:
+def _end_turn(taken_from: list[Turns]) -> None:
+    if taken_from:
+        taken_from.pop().give()
+
+
+async def wait_for_task[T](
+    task: asyncio.Future[T], seconds: float, check: Callable[[], object], interval: float = CHECK_INTERVAL
+) -> T:
     """Returns the task's result, and calls `check` regularly until then. It never cancels the task."""
     until = now() + seconds
     while not task.done():
         check()
         if now() >= until:
             raise no_answer(TIMED_OUT)
-        await asyncio.wait({task}, timeout=min(until - now(), CHECK_INTERVAL))
+        await asyncio.wait({task}, timeout=min(until - now(), interval))
     if task.cancelled():
         raise no_answer("the request was cancelled")
     return task.result()

@@ -54,9 +54,12 @@ class Threads:
             while pause := call.pause():
                 time.sleep(pause)
             turns = self._urgent_turns if call.is_urgent else self._turns
-            turn = turns.take(call.queue_until) if needs_turn else None
+            # A turn that nobody gives back counts until its last reference is gone, so only this list has one.
+            taken = [turns.take(call.queue_until)] if needs_turn else []
+            end_turn = functools.partial(_end_turn, turns, taken)
             try:
                 delivery = call.next_delivery()
+                delivery.end_turn = end_turn
                 response = self.send(delivery)
                 self.follow_leader(delivery)
                 if (reply := call.record_response(delivery, response)) is not None:
@@ -64,9 +67,7 @@ class Threads:
             except NoAnswer as failure:
                 call.record_failure(delivery, failure)
             finally:
-                if turn:
-                    turns.give(turn)
-                    turn = None  # A turn that nobody took counts until its last reference is gone.
+                end_turn()
 
     def send(self, delivery: Delivery) -> Response:
         while pause := delivery.pause():
@@ -97,6 +98,11 @@ class Threads:
         with contextlib.suppress(NoAnswer):
             self.send(delivery)
             self._nodes.record_leader(node, delivery.leader)
+
+
+def _end_turn(turns: Turns, taken: list[Turn | None]) -> None:
+    if taken and (turn := taken.pop()):
+        turns.give(turn)
 
 
 def _is_past(moment: float) -> bool:
