@@ -1,9 +1,9 @@
 /**
  * Acquires locks. Each acquire uses a lease of its own.
  *
- * If the lock is free, one request acquires the lock and creates the lease. If the lock is held, the client first
- * creates the lease, and renews it while it waits. So a program that is killed leaves the queue within its TTL. A
- * lease with metadata is always created first, because an acquire request has no field for them.
+ * A single request creates the lease, and acquires the lock or waits for it. Nodes renew that lease during the wait.
+ * Only a lease with metadata is created first, because an acquire request has no field for them. The client renews it
+ * from then on.
  */
 
 import { AsyncLocalStorage } from "node:async_hooks";
@@ -11,7 +11,7 @@ import { randomUUID } from "node:crypto";
 import { setMaxListeners } from "node:events";
 
 import { now, sleep } from "./clock.js";
-import { ATTEMPT_TIMEOUT, type Cluster } from "./cluster.js";
+import { ATTEMPT_TIMEOUT, DECISION_CODES, type CallOptions, type Cluster } from "./cluster.js";
 import { LockHeldError, PalisadeError, RefusedError, RunFailedError, UnavailableError } from "./errors.js";
 import type { Json } from "./json.js";
 import { Lease, LEASE_GONE_CODES, type LeaseOptions } from "./lease.js";
@@ -88,24 +88,29 @@ async function acquireWithRetries(
   const until = now() + wanted.timeout;
   // An aborted wait may still hold these locks. Let its release finish first.
   await cluster.waitForReleasesOf(wanted.names);
-  let wait = 0;
+  let hasTried = false;
   let outage: UnavailableError | undefined;
-  /** Cancels a request that was given up. The first cancel is tried for only one TTL, and an outage may be longer. */
-  let cancelAgain: (() => Promise<void>) | undefined;
+  /** A request that was given up. The background tries to cancel it for only one TTL, and an outage may be longer. */
+  let abandoned: Json | undefined;
   for (;;) {
     signal?.throwIfAborted();
-    const lease = new Lease(renewer, wanted);
-    wanted.ownLeaseIds?.add(lease.id);
+    // Only the cluster knows whether the caller's own locks are in the way: it may still grant a second shared lock.
+    const isTry = wanted.timeout === 0 || (!hasTried && lockHeldByCaller(cluster, wanted) !== undefined);
+    const limit = outage ? until : Infinity;
     const requestId = randomUUID();
+    let lease: Lease | undefined;
     try {
-      if (wait > 0 || wanted.metadata) await createLease(wanted, lease, outage ? until : Infinity);
-      if (cancelAgain) cluster.freeInBackground([], cancelAgain());
-      cancelAgain = undefined;
-      return await requestLocks(cluster, wanted, lease, requestId, wait, until, signal);
+      if (abandoned) await cancelAgain(cluster, abandoned, quickOptions(cluster, wanted, limit));
+      abandoned = undefined;
+      signal?.throwIfAborted();
+      lease = new Lease(renewer, wanted);
+      wanted.ownLeaseIds?.add(lease.id);
+      if (wanted.metadata) await createLease(wanted, lease, limit);
+      return await requestLocks(wanted, lease, requestId, isTry ? undefined : until, limit, signal);
     } catch (error) {
       const isDecided = error instanceof PalisadeError && !error.maybeApplied;
-      // The lease must be ended unless it cannot exist: it was not created first, and the request certainly had no effect.
-      if (!isDecided || wait > 0 || wanted.metadata) {
+      // Unless it was created first, the lease ends with its only request.
+      if (lease && (!isDecided || wanted.metadata)) {
         const ending = lease.end(isDecided ? undefined : requestId);
         // In an outage, waiting for the end would take the caller past its timeout.
         if (error instanceof UnavailableError) cluster.freeInBackground(wanted.names, ending);
@@ -113,7 +118,7 @@ async function acquireWithRetries(
       }
       const left = until - now();
       if (error instanceof UnavailableError) {
-        if (!isDecided) cancelAgain ??= () => lease.free(requestId);
+        if (lease && !isDecided) abandoned = { lease: lease.secret, request_id: requestId };
         const isFirst = outage === undefined;
         outage = outage?.maybeApplied ? new UnavailableError(error.reason, true) : error;
         const isHopeless = cluster.hasClosed(wanted.closing) || (wanted.isJob && cluster.isMisconfigured);
@@ -121,63 +126,76 @@ async function acquireWithRetries(
         // A job waits by default, so a wrong address must not go unnoticed.
         if (isFirst && wanted.isJob) warn(`${wanted.names.join()}: still trying: ${error.message}`);
         else log("still trying: %s", error.message);
-      } else if (error instanceof RefusedError) {
-        const mustQueue = LOCK_HELD_CODES.includes(error.code) && wait === 0 && left > 0;
+      } else if (!(error instanceof RefusedError)) {
+        throw error;
+      } else if (isTry && LOCK_HELD_CODES.includes(error.code) && left > 0) {
+        throwIfCallerHoldsLock(cluster, wanted, error);
+        hasTried = true;
+        continue;
+      } else {
         // If an administrator revoked the lease, the client must not join the queue again.
         const isOver = WAIT_ENDED_CODES.includes(error.code) && error.problem["lease_end"] !== "lease_revoked_by_id";
-        if (!mustQueue && !(isOver && left >= 1000)) throw toClientError(error, wanted);
-        if (mustQueue) throwIfCallerHoldsLock(cluster, wanted, error);
-      } else {
-        throw error;
+        if (!isOver || left < 1000) throw toClientError(error, wanted);
       }
-      // Pause before the next attempt. Only if the first attempt certainly had no effect, join the queue at once.
-      if (wait > 0 || !isDecided) await sleep(Math.min(Math.random() * 1000, left), signal);
-      wait = Math.min(Math.max(until - now(), 1), MAX_WAIT);
+      await sleep(Math.min(Math.random() * 1000, left), signal);
     }
   }
 }
 
-/** Gives up at `limit` if that comes before the client's timeout, but makes at least one whole attempt. */
-async function createLease(wanted: AcquireOptions, lease: Lease, limit: number): Promise<void> {
-  const { traceparent, metadata, closing } = wanted;
-  const sent = now();
-  const until = limit < sent + lease.cluster.timeout ? Math.max(limit, sent + ATTEMPT_TIMEOUT) : undefined;
-  const body = { ...wanted.leaseRequest, metadata, lease: lease.secret };
-  lease.isCreatedFirst = true;
-  lease.confirm(sent, await lease.cluster.call("/v1/leases", body, { until, traceparent, closing }));
+/** The call gives up at `limit` if that comes before the client's timeout, but makes at least one whole attempt. */
+function quickOptions(cluster: Cluster, { traceparent, closing }: AcquireOptions, limit: number): CallOptions {
+  const time = now();
+  const until = limit < time + cluster.timeout ? Math.max(limit, time + ATTEMPT_TIMEOUT) : undefined;
+  return { until, traceparent, closing };
 }
 
-/** Requests the locks. A long wait is a series of HTTP requests, which all carry the same lease and request id. */
+async function cancelAgain(cluster: Cluster, request: Json, options: CallOptions): Promise<void> {
+  try {
+    await cluster.call("/v1/cancel", request, options);
+  } catch (error) {
+    // If a refusal matters, the acquire gets it too.
+    if (error instanceof UnavailableError || !(error instanceof RefusedError)) throw error;
+  }
+}
+
+async function createLease(wanted: AcquireOptions, lease: Lease, limit: number): Promise<void> {
+  const sent = now();
+  const body = { ...wanted.leaseRequest, metadata: wanted.metadata, lease: lease.secret };
+  lease.isCreatedFirst = true;
+  lease.confirm(sent, await lease.cluster.call("/v1/leases", body, quickOptions(lease.cluster, wanted, limit)));
+}
+
+/**
+ * Requests the locks, and waits for them if there is a time `until`. A long wait is a series of HTTP requests, which all
+ * have the same body. For `limit`, see `quickOptions`.
+ */
 async function requestLocks(
-  cluster: Cluster,
   wanted: AcquireOptions,
   lease: Lease,
   requestId: string,
-  wait: number,
-  until: number,
+  until: number | undefined,
+  limit: number,
   signal: AbortSignal | undefined,
 ): Promise<Lock> {
-  const { traceparent, closing } = wanted;
-  const ids = { lease: lease.secret, request_id: requestId, wait_ms: Math.ceil(wait) };
-  const body = { ...wanted.leaseRequest, ...wanted.request, ...ids };
-  // A node can hang after it has granted the lock. Short requests let the client learn of the grant soon.
-  const longest = Math.min(wait, wanted.ttl / 2, MAX_POLL);
-  const waiting = wait > 0 ? { until: until + cluster.timeout, wait: longest, signal } : {};
-  let sent: number;
-  let reply: Json | undefined;
-  do {
-    sent = now();
-    try {
-      reply = await cluster.call(wanted.isJob ? "/v1/start" : "/v1/acquire", body, {
-        ...waiting,
-        traceparent,
-        closing,
-      });
-    } catch (error) {
-      // A request that is in the queue may have been granted since.
-      throw reply && error instanceof UnavailableError ? new UnavailableError(error.reason, true) : error;
-    }
-  } while (reply["granted"] !== true);
+  const { cluster } = lease;
+  const path = wanted.isJob ? "/v1/start" : "/v1/acquire";
+  const body = { ...wanted.leaseRequest, ...wanted.request, lease: lease.secret, request_id: requestId, wait_ms: 0 };
+  const waitLeft = (): number => Math.min(Math.max((until ?? 0) - now(), 1), MAX_WAIT);
+  const beforeFirstPoll = (): void => {
+    body.wait_ms = Math.ceil(waitLeft());
+  };
+  const options = quickOptions(cluster, wanted, limit);
+  let sent = now();
+  let reply = await cluster.call(path, body, until === undefined ? options : { ...options, beforeFirstPoll, signal });
+  if (reply["granted"] !== true) {
+    // A node can hang after it has granted the lock. Short requests let the client learn of the grant soon.
+    const wait = Math.min(waitLeft(), wanted.ttl / 2, MAX_POLL);
+    const polling = { ...options, until: Math.max(until ?? 0, now()) + cluster.timeout, wait, signal };
+    do {
+      sent = now();
+      reply = await cluster.call(path, body, polling).catch(throwAsUndecided);
+    } while (reply["granted"] !== true);
+  }
   await lease.hold(sent, reply);
   // The caller then cancels the request. After a release, the unused grant would count as an attempt.
   if (wanted.isJob) signal?.throwIfAborted();
@@ -191,23 +209,37 @@ async function requestLocks(
   );
 }
 
+/** A request that is in the queue may have been granted since, unless the error is the cluster's decision on it. */
+function throwAsUndecided(error: unknown): never {
+  if (error instanceof UnavailableError) throw new UnavailableError(error.reason, true);
+  if (error instanceof RefusedError && !DECISION_CODES.includes(error.code))
+    throw new RefusedError(error.problem, true);
+  throw error;
+}
+
 /**
- * Throws if the caller would wait for a lock that it holds itself. Nobody else would release that lock. `refusal` is
- * the cluster's reason why the locks were not granted.
+ * Returns the name of a lock for which the caller may have to wait, although it holds that lock itself. `refusal` is the
+ * cluster's reason why the locks were not granted, if it is known.
  */
-function throwIfCallerHoldsLock(cluster: Cluster, { locks, isOneOf }: AcquireOptions, refusal: RefusedError): void {
+function lockHeldByCaller(cluster: Cluster, wanted: AcquireOptions, refusal?: RefusedError): string | undefined {
+  const { locks, isOneOf } = wanted;
+  const held = heldByCaller.getStore();
   // In a dispatcher, each job starts the next one without awaiting it. The last job then seems to hold the whole pool.
-  if (isOneOf && locks.length > 1) return;
-  const held = heldByCaller.getStore() ?? [];
-  const taken = locks.find(({ name, mode, permits = 1, limit = 0 }) => {
+  if (!held || (isOneOf && locks.length > 1)) return undefined;
+  return locks.find(({ name, mode, permits = 1, limit = 0 }) => {
     // A reader waits for itself only behind a writer, who waits for the reader. Then the refusal is about this lock.
-    const countsShared = mode !== "shared" || locks.length === 1 || refusal.problem["lock"] === name;
+    const countsShared = mode !== "shared" || locks.length === 1 || !refusal || refusal.problem["lock"] === name;
     // Other holders may release their permits. The caller cannot do so while it waits.
     const own = held.reduce((sum, lock) => sum + lock.permitsOf(cluster, name, countsShared), 0);
     return own > 0 && own + permits > limit;
-  });
-  if (taken === undefined) return;
-  const detail = `the work under this lock already holds ${taken.name}; use that lock, or take the new one after it`;
+  })?.name;
+}
+
+/** Throws if the caller would wait for a lock that it holds itself. Nobody else would release that lock. */
+function throwIfCallerHoldsLock(cluster: Cluster, wanted: AcquireOptions, refusal: RefusedError): void {
+  const name = lockHeldByCaller(cluster, wanted, refusal);
+  if (name === undefined) return;
+  const detail = `the work under this lock already holds ${name}; use that lock, or take the new one after it`;
   throw new LockHeldError({ code: "already_held", detail });
 }
 

@@ -32,6 +32,11 @@ const MAX_ATTEMPT_TIMEOUT = 8000;
  */
 const SLOW_ANSWERS = 2;
 const SLOW_ATTEMPT_TIMEOUT = 3000;
+/**
+ * A node says that an acquire is queued only when the attempt's time is up. So the client waits this many times as long
+ * for the response to an acquire that may wait, to allow for a slow network.
+ */
+const FIRST_POLL_FACTOR = 1.4;
 /** A stream of events counts as lost if no data arrives for this long. Nodes send a heartbeat every 10 s. */
 const MAX_SILENCE = 15_000;
 const FIRST_PAUSE = 50;
@@ -62,7 +67,7 @@ const PEER_PORT_HINT = "this is a peer port; clients use another one, by default
 /** Temporary rejections that apply to the whole cluster. */
 const REJECTION_CODES = ["quota_exceeded", "limit_reached", "disk_full"];
 /** These refusals come from the log, so they also tell the outcome of earlier attempts. `forbidden` does not. */
-const DECISION_CODES = [
+export const DECISION_CODES: readonly string[] = [
   "already_held",
   "already_waiting",
   "grant_ended",
@@ -86,7 +91,12 @@ export interface CallOptions {
   /** When the most urgent lease of a renewal runs out of time. The backoff ends before it. */
   readonly urgent?: number;
   readonly attempt?: number;
-  /** How long the request may wait for a lock at a node. */
+  /**
+   * Set for an acquire that may wait, as long as no node has said that it is queued. It is sent like a quick request,
+   * because its locks may be free. This is called once, when it gets its turn, and may still change the body.
+   */
+  readonly beforeFirstPoll?: () => void;
+  /** How long the request may wait at a node, once it is known to be in the queue of a lock. */
   readonly wait?: number;
   readonly signal?: AbortSignal | undefined;
   /** Renewals keep locks held. So they need no retry budget, and do not wait for a turn. */
@@ -164,7 +174,8 @@ export class Cluster {
    */
   async call(path: string, content: Json | undefined, options: CallOptions = {}): Promise<Json> {
     const { wait = 0, signal, isRenewal = false, isBackground = false, closing = this.closing, traceparent } = options;
-    const body = content && JSON.stringify(content);
+    const { beforeFirstPoll } = options;
+    let body: string | undefined;
     const question = new Question(path, content, options.expected);
     let until = options.until ?? now() + this.timeout;
     const failures = new Map<Node, NoAnswer>();
@@ -186,6 +197,11 @@ export class Cluster {
       const queued = now();
       const turns = maybeApplied || isRelease ? this.urgentTurns : this.turns;
       if (needsTurn) await turns.take();
+      let hasTurn = needsTurn;
+      const endTurn = (): void => {
+        if (hasTurn) turns.give();
+        hasTurn = false;
+      };
       const sent = now();
       if (options.until === undefined) {
         // The wait for a turn does not count towards the timeout. But if that wait alone was longer than the timeout,
@@ -200,21 +216,35 @@ export class Cluster {
       const doublings = this.nodes.length > 1 ? round : Math.max(round - 1, 0);
       const usual = Math.min((options.attempt ?? ATTEMPT_TIMEOUT) * 2 ** doublings, MAX_ATTEMPT_TIMEOUT);
       const attempt = slowAnswers >= SLOW_ANSWERS ? Math.max(usual, SLOW_ATTEMPT_TIMEOUT) : usual;
-      const limit = Math.min(until - sent, attempt + wait);
+      const factor = beforeFirstPoll ? FIRST_POLL_FACTOR : 1;
+      const limit = Math.min(until - sent, attempt * factor + wait);
       const node: Node = askAgain ?? this.chooseNode(asked);
       askAgain = undefined;
       const token = (keepsToken ? this.acceptedToken : undefined) ?? this.credentials.read();
       let failure: NoAnswer;
       try {
         if (limit <= 0) throw this.unavailableError(failures, maybeApplied);
+        if (body === undefined) beforeFirstPoll?.();
+        body ??= content && JSON.stringify(content);
         const headers = { ...authorization(token), ...(traceparent ? { traceparent } : {}) };
         // Later rounds give a node that hangs many seconds, which would keep the process alive after `close`.
         const nextClose = this.hasClosed(closing) ? closing : this.closing;
         const ending = needsTurn && round > 0 ? nextClose : undefined;
         // A wait lasts half of the TTL, and slack extends it to at most three quarters.
-        const maxLimit = Math.min(until - sent, 1.5 * wait);
-        const request = { path, body, headers, limit, maxLimit, isWait: wait > 0, isBackground, question };
-        const { status, reply } = await node.request({ ...request, signal: signal ?? ending });
+        const maxLimit = Math.min(until - sent, beforeFirstPoll ? Infinity : 1.5 * wait);
+        const { status, reply } = await node.request({
+          path,
+          body,
+          headers,
+          limit,
+          nodeLimit: limit / factor,
+          maxLimit,
+          isWait: wait > 0,
+          onSeemsQueued: beforeFirstPoll && endTurn,
+          isBackground,
+          question,
+          signal: signal && ending ? AbortSignal.any([signal, ending]) : (signal ?? ending),
+        });
         if (isFinal(reply)) {
           this.recordSuccess(node);
           if (needsTurn) turns.servedAt = now();
@@ -238,7 +268,7 @@ export class Cluster {
         // A busy machine can pause this process. Time beyond the attempt's limit does not count towards the timeout.
         if (options.until === undefined) until += Math.max(now() - sent - limit, 0);
       } finally {
-        if (needsTurn) turns.give();
+        endTurn();
       }
 
       this.recordOutage(wait > 0 ? now() : sent);

@@ -258,7 +258,7 @@ export class Lease implements ScheduledLease {
   }
 
   /** Like `end`, for a lease that has already ended in this client. */
-  async free(undecidedRequest: string | undefined): Promise<void> {
+  private async free(undecidedRequest: string | undefined): Promise<void> {
     const first = this.releaseOnCluster(undecidedRequest, MAX_RELEASE_WAIT);
     this.cluster.addRelease(
       first.then((result) => (result === "released" ? undefined : this.retryRelease(undecidedRequest))),

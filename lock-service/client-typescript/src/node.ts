@@ -12,6 +12,8 @@ import { isCertificateError, OutdatedAuthorities, type HttpResponse, type Transp
 
 /** How long a node may take to accept a connection. All times are in milliseconds. */
 const CONNECT_TIMEOUT = 1000;
+/** After this time without a response, an acquire that may wait is probably queued. */
+const QUEUED_AFTER = 100;
 /** The pause between two health checks of a node at which requests wait. It is also their shortest timeout. */
 const HEALTH_CHECK_INTERVAL = 1000;
 const MAX_HEALTH_CHECK_TIMEOUT = 8000;
@@ -50,10 +52,14 @@ export interface Request {
   readonly headers?: Readonly<Record<string, string>>;
   /** How long the node may take to answer, after the connection is open. */
   readonly limit: number;
+  /** What the node is told, if that is less than `limit`. */
+  readonly nodeLimit?: number;
   /** Slack can extend the limit up to this time. The node is not told. */
   readonly maxLimit?: number;
   /** Whether the request waits in a queue of the cluster. */
   readonly isWait?: boolean;
+  /** Set for an acquire that may wait. If it has no prompt response, this is called, and it then counts as a wait. */
+  readonly onSeemsQueued?: (() => void) | undefined;
   /** After a reply that does not answer this question, the connection is reset. */
   readonly question?: Question;
   readonly signal?: AbortSignal | undefined;
@@ -162,9 +168,25 @@ export class Node {
 
   /** Sends a request, and returns as soon as the response begins. */
   private async send(request: Request, delivery: Delivery): Promise<HttpResponse> {
-    const { path, body, headers, limit, maxLimit = limit, isWait, isBackground } = request;
+    const {
+      path,
+      body,
+      headers,
+      limit,
+      nodeLimit = limit,
+      maxLimit = limit,
+      isWait,
+      onSeemsQueued,
+      isBackground,
+    } = request;
     delivery.allow(Math.min(limit, CONNECT_TIMEOUT));
     if (isWait) this.startHealthChecks(delivery);
+    if (onSeemsQueued) {
+      delivery.queuedTimer = timers().setTimeout(() => {
+        onSeemsQueued();
+        this.startHealthChecks(delivery);
+      }, QUEUED_AFTER);
+    }
     try {
       if (delivery.abortReason) throw delivery.abortReason;
       const response = await this.transport.send({
@@ -174,7 +196,7 @@ export class Node {
           ...headers,
           ...(body === undefined ? {} : { "content-type": "application/json" }),
           // The node should answer shortly before the client would close the connection.
-          "palisade-timeout-ms": String(Math.max(Math.floor(limit * 0.9), 1)),
+          "palisade-timeout-ms": String(Math.max(Math.floor(nodeLimit * 0.9), 1)),
         },
         body,
         isBackground,
@@ -261,6 +283,8 @@ class Delivery {
   isConnected = false;
   abortReason: Error | undefined;
   abortRequest: ((reason: Error) => void) | undefined;
+  /** Fires if an acquire that may wait has no prompt response. */
+  queuedTimer: NodeJS.Timeout | undefined;
   private timer: NodeJS.Timeout | undefined;
   private readonly cancel = (): void => {
     this.abort(new DOMException("it was aborted", "AbortError"));
@@ -297,6 +321,7 @@ class Delivery {
 
   end(): void {
     this.allow(Infinity);
+    timers().clearTimeout(this.queuedTimer);
     this.caller?.removeEventListener("abort", this.cancel);
   }
 }

@@ -2,7 +2,7 @@ import { now, waitAtMost } from "./clock.js";
 
 /**
  * How many short requests a client sends at the same time. Further requests wait for their turn, so that hundreds of
- * tasks need few connections. Renewals and waits for a lock do not count: each has its own connection.
+ * tasks need few connections. Renewals, and acquires that are or seem to be queued, do not count.
  */
 const PARALLEL_REQUESTS = 32;
 

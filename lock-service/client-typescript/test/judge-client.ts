@@ -76,6 +76,7 @@ interface Request {
   ms: number;
   locks: number;
   prefix: string;
+  inner: string;
   count: number;
 }
 
@@ -336,12 +337,20 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     return { ...tally.answer(), longest_gap_ms: Math.round(longestGap) };
   },
 
-  async take({ count, prefix, and = [], ttl_ms }) {
+  async nested({ name, inner, ttl_ms, timeout_ms }) {
+    if (!client) throw new TypeError("open comes first");
+    const [user, options] = [client, { ttl: ttl_ms, timeout: timeout_ms ?? undefined }];
+    await user.withLock(name, options, () => user.withLock(inner, options, () => undefined));
+    return {};
+  },
+
+  async take({ count, prefix, and = [], ttl_ms, timeout_ms }) {
     if (!client) throw new TypeError("open comes first");
     const user = client;
     const tally = new Tally();
     const names = Array.from({ length: count }, (_, number) => `${prefix}${number}`);
-    const locks = await Promise.all(names.map((name) => tally.count(user.lock([name, ...and], { ttl: ttl_ms }))));
+    const options = { ttl: ttl_ms, timeout: timeout_ms ?? undefined };
+    const locks = await Promise.all(names.map((name) => tally.count(user.lock([name, ...and], options))));
     taken.push(...locks.filter((lock) => lock !== undefined));
     return tally.answer();
   },

@@ -30,17 +30,23 @@ interface Body extends Job {
   readonly minimum_hold_ms?: number;
 }
 
+/** One HTTP request of a wait. */
+interface Poll {
+  readonly signal: AbortSignal;
+  readonly until: number;
+}
+
 export class FakeTransport implements Transport {
   private lastPosition = 0;
 
   constructor(private readonly table: Table) {}
 
-  async send({ path, body, onAbort, onConnected }: HttpRequest): Promise<HttpResponse> {
+  async send({ path, headers, body, onAbort, onConnected }: HttpRequest): Promise<HttpResponse> {
     const aborting = new AbortController();
-    const { signal } = aborting;
+    const poll = { signal: aborting.signal, until: now() + Number(headers["palisade-timeout-ms"]) };
     onAbort(aborting.abort.bind(aborting));
     onConnected();
-    const answer = await this.answer(new URL(path, "http://fake.invalid"), JSON.parse(body ?? "{}") as Body, signal);
+    const answer = await this.answer(new URL(path, "http://fake.invalid"), JSON.parse(body ?? "{}") as Body, poll);
     this.lastPosition += 1;
     const text = JSON.stringify({ ...answer, position: `${this.lastPosition}.0` });
     return { status: "code" in answer ? 409 : 200, body: Readable.from([Buffer.from(text)]), discard: () => undefined };
@@ -55,19 +61,19 @@ export class FakeTransport implements Transport {
     if (claim) claim.lose = lose;
   }
 
-  private answer({ pathname, searchParams }: URL, body: Body, signal: AbortSignal): Json | Promise<Json> {
+  private answer({ pathname, searchParams }: URL, body: Body, poll: Poll): Json | Promise<Json> {
     // Leave out the client's `pathPrefix`.
     const route = pathname.replace(/^.*(?=\/v1\/|\/healthz$)/, "");
     switch (route) {
       case "/healthz":
         return {};
       case "/v1/acquire":
-        return this.acquire(body, signal);
+        return this.acquire(body, poll);
       case "/v1/start":
         if (body.once !== undefined && !isRunName(body.once)) {
           return { code: "invalid_request", detail: "the name of a run has 1 to 128 bytes, and no control characters" };
         }
-        return this.acquire({ ...body, locks: [{ name: body.lock ?? "" }] }, signal, body);
+        return this.acquire({ ...body, locks: [{ name: body.lock ?? "" }] }, poll, body);
       case "/v1/finish":
         return this.finish(body);
       case "/v1/history": {
@@ -99,7 +105,7 @@ export class FakeTransport implements Transport {
     }
   }
 
-  private async acquire(body: Body, signal: AbortSignal, job?: Job): Promise<Json> {
+  private async acquire(body: Body, poll: Poll, job?: Job): Promise<Json> {
     const { lease, locks = [], one_of, wait_ms, owner, value, minimum_hold_ms } = body;
     const names = one_of ?? locks.map(({ name }) => name);
     if (locks.some(({ mode = "exclusive" }) => mode !== "exclusive")) return notImitated("shared locks and permits");
@@ -112,7 +118,7 @@ export class FakeTransport implements Transport {
       this.table.add(
         new Claim(lease, names, owner, value, now() + wait_ms, one_of !== undefined, minimum_hold_ms, job),
       );
-    if (wait_ms > 0) await waitForGrant(claim, signal);
+    if (wait_ms > 0) await waitForGrant(claim, poll);
     if (claim.refusal) return { code: claim.refusal, detail: `the run ${job?.once} of ${names.join()} is over` };
     if (claim.isGranted) {
       const grant: Json = {
@@ -122,6 +128,7 @@ export class FakeTransport implements Transport {
       };
       return { ...grant, granted: true, request_id: body.request_id, locks: grant["holds"] };
     }
+    if (wait_ms > 0 && poll.until < claim.until) return { granted: false };
     this.table.remove(claim);
     const detail = `${names.join(", ")} is held by another client, or within a minimum hold`;
     return { code: wait_ms > 0 ? "wait_timeout" : "lock_held", detail };
@@ -163,15 +170,14 @@ export class FakeTransport implements Transport {
   }
 }
 
-/** If the request times out first, this throws. The client then repeats the request, and the claim keeps its place. */
-async function waitForGrant(claim: Claim, signal: AbortSignal): Promise<void> {
+async function waitForGrant(claim: Claim, { signal, until }: Poll): Promise<void> {
   if (claim.isGranted || claim.refusal) return;
   const end = new AbortController();
   claim.onDecision = () => {
     end.abort();
   };
   signal.addEventListener("abort", claim.onDecision);
-  await sleep(claim.until - now(), end.signal);
+  await sleep(Math.min(claim.until, until) - now(), end.signal);
   signal.throwIfAborted();
 }
 
