@@ -339,7 +339,7 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
 
   async nested({ name, inner, ttl_ms, timeout_ms }) {
     if (!client) throw new TypeError("open comes first");
-    const [user, options] = [client, { ttl: ttl_ms, timeout: timeout_ms ?? undefined }];
+    const [user, options] = [client, { ttl: ttl_ms, timeout: timeout_ms }];
     await user.withLock(name, options, () => user.withLock(inner, options, () => undefined));
     return {};
   },
@@ -349,7 +349,7 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     const user = client;
     const tally = new Tally();
     const names = Array.from({ length: count }, (_, number) => `${prefix}${number}`);
-    const options = { ttl: ttl_ms, timeout: timeout_ms ?? undefined };
+    const options = { ttl: ttl_ms, timeout: timeout_ms };
     const locks = await Promise.all(names.map((name) => tally.count(user.lock([name, ...and], options))));
     taken.push(...locks.filter((lock) => lock !== undefined));
     return tally.answer();
