@@ -43,8 +43,8 @@ const (
 	maxRequests = 64
 	// An acquire that may queue counts as waiting once it has had no response for this long.
 	queuedAfter = 100 * time.Millisecond
-	// A node uses all its time for a request that has queued. So its response needs at least this much more.
-	responseTime = 500 * time.Millisecond
+	// A node uses all its time for a request that has queued. So it gets this much less than the attempt has.
+	responseTime = attemptTime / 3
 )
 
 // request describes what Client.call sends. Client.call retries it on the cluster's nodes until there is an answer or
@@ -271,7 +271,7 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 		case "quota_exceeded", "limit_reached", "disk_full":
 			a.rejection = answer
 		case "deadline_exceeded":
-			if limit >= attemptTime {
+			if localLimit >= attemptTime {
 				a.tooSlow++
 				a.asksAgain = a.tooSlow == slowAnswers
 			}
@@ -288,7 +288,7 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 	}
 	// An attempt has been failing since its response was due.
 	c.noteFailure(min(sent+a.wait, now()))
-	if limit >= attemptTime || a.failures[number] == "" {
+	if localLimit >= attemptTime || a.failures[number] == "" {
 		// Do not overwrite an earlier reason with that of a short attempt, which says less about the node.
 		a.failures[number] = why
 	}
@@ -352,7 +352,7 @@ func (a *call) limits(left time.Duration) (node, local time.Duration) {
 	switch {
 	case a.mayQueue:
 		// A longer attempt does not help on a slow network, because the node then keeps the request for longer too.
-		local = min(attempt+responseTime*time.Duration(1+a.unanswered)+a.client.slack.get(), left)
+		local = min(attempt+2*responseTime*time.Duration(a.unanswered)+a.client.slack.get(), left)
 		return min(node, max(local-responseTime, local/2)), local
 	case a.wait > 0:
 		// A wait lasts half of the TTL, and slack extends it to at most three quarters.
