@@ -50,7 +50,7 @@ help:
 	@echo '  make list-campaigns   the parts, and their expected minutes'
 	@echo '  make test-platforms   a cluster with emulated aarch64 nodes, and all stages of the Dockerfile; make release runs it'
 	@echo '  make package-test     installs the optimised package in an empty system'
-	@echo '  make bench-peers      compares Palisade with PostgreSQL and etcd on this machine, and writes docs/performance.md'
+	@echo '  make bench-peers      compares Palisade with PostgreSQL, etcd and ZooKeeper on this machine, and writes docs/performance.md'
 	@echo '  make bench-fleet      finds how many idle clients survive a failover, for Palisade and etcd; needs root'
 	@echo 'At a release, record what must keep working:'
 	@echo '  make interfaces       lists the documented commands, fields and functions of this commit'
@@ -195,7 +195,7 @@ list-campaigns:
 bench-peers:
 	@scripts/set-up bench
 	$(if $(PROGRAMS),,scripts/build-dist '$(target_dir)')
-	TMPDIR=/var/tmp tests/clients/test-clients peers '$(or $(PROGRAMS),$(target_dir)/dist)' $(OPTIONS)
+	TMPDIR=/var/tmp tests/benchmarks/peers/run '$(or $(PROGRAMS),$(target_dir)/dist)' $(OPTIONS)
 
 .PHONY: bench-fleet
 bench-fleet:

@@ -1,8 +1,7 @@
-"""Starts etcd on loopback, and builds the program that takes locks with etcd's client for Go."""
+"""Starts etcd on loopback."""
 
 from __future__ import annotations
 
-import os
 import subprocess
 import urllib.request
 from pathlib import Path
@@ -11,14 +10,6 @@ from cluster import PATIENCE, eventually, free_ports, get
 
 # Where Debian puts the sources of golang-etcd-server-dev.
 GO_SOURCES = Path("/usr/share/gocode")
-
-
-def build_etcd_client(folder: Path) -> str:
-    """Returns the command of the program."""
-    source, program = Path(__file__).parent / "lock-libraries/etcd.go", folder / "etcd-client"
-    variables = {"GO111MODULE": "off", "GOPATH": str(GO_SOURCES), "CGO_ENABLED": "0"}
-    subprocess.run(["go", "build", "-o", program, source], env={**os.environ, **variables}, check=True)
-    return str(program)
 
 
 class EtcdCluster:

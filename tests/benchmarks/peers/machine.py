@@ -8,6 +8,7 @@ import time
 from pathlib import Path
 
 from figures import median
+from libraries import WORKERS
 
 # Each placeholder, with the shell command that prints its value.
 FACTS = {
@@ -19,7 +20,10 @@ FACTS = {
     "filesystem": "findmnt --noheadings --output FSTYPE --target . | tail -1",
     "palisade_version": "\"$PROGRAMS/palisaded\" --version | cut -d ' ' -f 2-",
     "etcd_version": "etcd --version | awk 'NR == 1 {print $NF}'",
-    "etcd_client_version": "dpkg-query --show --showformat '${source:Upstream-Version}' golang-etcd-server-dev",
+    "etcd_client_version": f"go -C '{WORKERS}/go' list -m -f '{{{{slice .Version 1}}}}' go.etcd.io/etcd/client/v3",
+    "zookeeper_version": "basename ${CLASSPATH%/*}/zookeeper-[0-9]*.jar .jar | cut -d - -f 2",
+    "curator_version": "basename ${CLASSPATH%/*}/curator-recipes-*.jar .jar | cut -d - -f 3",
+    "redis_py_version": "python3 -c 'import redis; print(redis.__version__)'",
     "postgres_version": "postgres --version | cut -d ' ' -f 3",
     "psycopg_version": "python3 -c 'import psycopg; print(psycopg.__version__)'",
     "pg_version": "node --print 'require(\"pg/package.json\").version'",

@@ -1,7 +1,6 @@
-"""Compares Palisade with PostgreSQL and etcd, three nodes each on this machine, and writes docs/performance.md.
+"""Compares Palisade with PostgreSQL, etcd and ZooKeeper, three nodes each on this machine.
 
-`make bench-peers` calls this through tests/clients/test-clients, which builds the programs of Palisade's clients.
-`--only server` does not need them.
+It prints each row. Only a run without `--only` and `--rows` also writes docs/performance.md.
 """
 
 from __future__ import annotations
@@ -21,11 +20,12 @@ from machine import describe_machine
 from page import PASSAGES, fill, find
 from server import measure_server
 from systems import Systems
-from users import measure_cycles, measure_failovers, measure_hand_offs
+from users import measure_failovers, measure_hand_offs
+from workloads import PEERS, ROWS, WORKLOADS, measure_workloads, select_rows
 
 PAGE = ROOT / "docs/performance.md"
 # Failovers come last, because they disturb the clusters.
-PARTS = ("server", "cycles", "hand-offs", "failovers")
+PARTS = ("workloads", "server", "hand-offs", "failovers")
 # The text for each placeholder of the page.
 Figures = dict[str, str]
 
@@ -34,15 +34,26 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser("tests/benchmarks/peers/run", description=__doc__)
     add = parser.add_argument
     add("programs", type=Path, help="the folder of palisaded and palisade")
-    add("clients", nargs="*", metavar="NAME=COMMAND", help="the programs of Palisade's clients")
-    add("--only", nargs="+", choices=PARTS, help="measure only these parts, and do not write the page")
+    add("--only", nargs="+", choices=PARTS, help="measure only these parts")
+    rows = f"the interfaces are {', '.join(PEERS)}; the workloads are {', '.join(WORKLOADS)}"
+    add(
+        "--rows",
+        nargs="+",
+        metavar="INTERFACE/WORKLOAD",
+        help=f"measure only these workloads, such as 'go/hot-*': {rows}",
+    )
     add("--beside", type=Path, metavar="FOLDER", help="in the part `server`, also print ratios to this palisaded")
     add("--rounds", type=int, default=5, help="default: %(default)s")
-    add("--seconds", type=float, default=5, help="the length of one measurement of cycles (default: %(default)s)")
+    add("--seconds", type=float, default=2, help="the length of one measurement of cycles (default: %(default)s)")
     add("--page", type=Path, default=PAGE, help="where to write the page")
     arguments = parser.parse_args()
-    if not arguments.clients and arguments.only != ["server"]:
-        parser.error("these parts need Palisade's clients: run `tests/clients/test-clients peers FOLDER [OPTION...]`")
+    for pattern in arguments.rows or []:
+        if not select_rows([pattern]):
+            parser.error(f"--rows: no row matches {pattern}: {rows}")
+    if arguments.rounds < 1 or arguments.seconds <= 0:
+        parser.error("--rounds and --seconds must be above 0")
+    if arguments.rows:
+        arguments.only = ["workloads", *(arguments.only or [])]
     return arguments
 
 
@@ -55,10 +66,10 @@ def main() -> None:
     # The user's own settings must not lead a client to another cluster.
     for name in [name for name in os.environ if name.startswith(("PALISADE_", "ETCD", "PG"))]:
         del os.environ[name]
-    programs, clients = arguments.programs.resolve(), dict(text.split("=", 1) for text in arguments.clients)
+    programs = arguments.programs.resolve()
     measurements: dict[str, Callable[[Systems], Figures]] = {
         "server": partial(measure_server, beside=arguments.beside),
-        "cycles": measure_cycles,
+        "workloads": partial(measure_workloads, rows=select_rows(arguments.rows) if arguments.rows else ROWS),
         "hand-offs": measure_hand_offs,
         "failovers": measure_failovers,
     }
@@ -66,7 +77,7 @@ def main() -> None:
     def measure(folder: Path, parent: Path, parts: Sequence[str]) -> Figures:
         figures: Figures = {}
         with contextlib.ExitStack() as stack:
-            systems = Systems(stack, folder, parent, programs, clients, arguments.rounds, arguments.seconds)
+            systems = Systems(stack, folder, parent, programs, arguments.rounds, arguments.seconds)
             for part in parts:
                 if part in (arguments.only or PARTS):
                     print(f"{part}, with the data in {parent}:", flush=True)
@@ -76,13 +87,13 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="palisade-peers-") as name:
         folder = Path(name)
         machine = {} if arguments.only else describe_machine(programs, folder)
-        on_disk = measure(folder, folder.parent, PARTS)
-        in_memory = measure(folder, Path("/dev/shm"), ("server", "cycles"))
+        # The workloads leave many locks held, so they have their own clusters.
+        on_disk = measure(folder, folder.parent, PARTS[:1]) | measure(folder, folder.parent, PARTS[1:])
+        in_memory = measure(folder, Path("/dev/shm"), ["server"])
     if not arguments.only:
-        # The last column of these tables is the ratio. Add the one without a disk.
-        for table in ("server_rows", "cycle_rows"):
-            pairs = zip(on_disk[table].splitlines(), in_memory[table].splitlines(), strict=True)
-            on_disk[table] = "\n".join(f"{row} {other.split(' | ')[-1]}" for row, other in pairs)
+        # The last column is the ratio. Add the one without a disk.
+        pairs = zip(on_disk["server_rows"].splitlines(), in_memory["server_rows"].splitlines(), strict=True)
+        on_disk["server_rows"] = "\n".join(f"{row} {other.split(' | ')[-1]}" for row, other in pairs)
         settings = {"rounds": arguments.rounds, "seconds": arguments.seconds}
         arguments.page.write_text(fill(page, {**machine, **on_disk, **settings}))
 

@@ -14,7 +14,9 @@ from typing import NamedTuple
 
 from client_program import cpu_time_of
 from cluster import Cluster
+from counters import read_counters
 from figures import alternate, median, number, ratio, row
+from postgres import Servers
 from systems import Systems
 
 FEW, MANY = 1, 64
@@ -35,7 +37,8 @@ class Sample(NamedTuple):
     per_second: float
     p50_ms: float
     p99_ms: float
-    # Palisade's CPU time for one cycle.
+    # The CPU time for one cycle: of all nodes, and for Palisade of single ones.
+    nodes_us: float
     leader_us: float = math.nan
     follower_us: float = math.nan
 
@@ -55,6 +58,8 @@ def measure_server(systems: Systems, beside: Path | None) -> dict[str, str]:
         samples = alternate(systems.rounds, loads)
         at_leader[clients] = samples[PLACES[0]]
         rows += [row(clients, place, *compare(samples[place], samples["postgres"])) for place in PLACES]
+        ours, theirs = (median((it.nodes_us for it in samples[name]), 3) for name in (PLACES[0], "postgres"))
+        print(f"All nodes' CPU time for a cycle, with {clients} at the leader: {ours} µs, PostgreSQL's {theirs} µs")
         if beside:
             for place in PLACES:
                 row(clients, f"{place}, beside {beside}", *compare(samples[place], samples[f"beside {place}"]))
@@ -93,14 +98,17 @@ def run_bench(programs: Path, cluster: Cluster, place: str, clients: int, second
     cycle = run["operations"][-1]
     used_us = [time * 1e6 / (cycle["per_second"] * (WARM_UP_SECONDS + seconds)) for time in used]
     leader_us = used_us.pop(leader)
-    return Sample(cycle["per_second"], cycle["p50_ms"], cycle["p99_ms"], leader_us, statistics.mean(used_us))
+    cpu_us = (leader_us + sum(used_us), leader_us, statistics.mean(used_us))
+    return Sample(cycle["per_second"], cycle["p50_ms"], cycle["p99_ms"], *cpu_us)
 
 
-def run_pgbench(url: str, clients: int, seconds: float) -> Sample:
+def run_pgbench(servers: Servers, clients: int, seconds: float) -> Sample:
     command = ["pgbench", "--no-vacuum", "--protocol=prepared", "--file=-", "--log", f"--client={clients}"]
-    command += [f"--time={math.ceil(WARM_UP_SECONDS + seconds)}", url]
+    command += [f"--time={math.ceil(WARM_UP_SECONDS + seconds)}", servers.url]
     with tempfile.TemporaryDirectory() as folder:
+        before = read_counters(servers).cpu_seconds
         subprocess.run(command, input=CYCLE, text=True, cwd=folder, stdout=subprocess.DEVNULL, check=True)
+        used = read_counters(servers).cpu_seconds - before
         (log,) = Path(folder).iterdir()
         # Each line has the client, the cycle's number, its µs, the script, and its end in seconds and µs.
         lines = [[int(field) for field in line.split()] for line in log.read_text().splitlines()]
@@ -110,4 +118,4 @@ def run_pgbench(url: str, clients: int, seconds: float) -> Sample:
     assert begin < last, "pgbench has used its time to connect, so raise --seconds"
     times_ms = [took for end, took in cycles if end >= begin]
     percentiles = statistics.quantiles(times_ms, n=100, method="inclusive")
-    return Sample(len(times_ms) / (last - begin), percentiles[49], percentiles[98])
+    return Sample(len(times_ms) / (last - begin), percentiles[49], percentiles[98], used * 1e6 / len(cycles))

@@ -292,8 +292,6 @@ func (u *user) do(r request) any {
 	case "end_work":
 		u.election.endings <- r.How
 		return nil
-	case "cycles":
-		return cycles(r.Workers, time.Duration(r.MS)*time.Millisecond, u.cycle)
 	case "tasks":
 		return u.tasks(r)
 	case "take":
@@ -453,46 +451,6 @@ func (u *user) observe(o palisade.Observation, fails bool) {
 	if u.observations = append(u.observations, seen); fails {
 		panic("broken observer")
 	}
-}
-
-func (u *user) cycle(name string) error {
-	lock, err := u.client.Lock(context.Background(), name)
-	if err != nil {
-		return err
-	}
-	return lock.Unlock(context.Background())
-}
-
-// cycles lets each worker acquire and release its own lock in a loop. It returns the number of cycles of all workers.
-func cycles(workers int, length time.Duration, cycle func(name string) error) any {
-	until := time.Now().Add(length)
-	results := make(chan any)
-	for worker := 0; worker < workers; worker++ {
-		go func(name string) {
-			var count int64
-			for ; time.Now().Before(until); count++ {
-				if err := cycle(name); err != nil {
-					results <- err
-					return
-				}
-			}
-			results <- count
-		}(fmt.Sprintf("cycles/%d", worker))
-	}
-	var failure error
-	var count int64
-	for worker := 0; worker < workers; worker++ {
-		switch result := (<-results).(type) {
-		case int64:
-			count += result
-		case error:
-			failure = result
-		}
-	}
-	if failure != nil {
-		return failure
-	}
-	return message{"cycles": count}
 }
 
 // beginLock creates the context of a lock call before the call starts, so that the next cancel request can end it.
