@@ -71,17 +71,15 @@ func acquire(name string) (waitForLoss func(), err error) {
 	c.preferred = c.nodes[mathrand.Intn(len(c.nodes))]
 
 	lease := newLease()
-	grant := c.call("acquire", acquireBody(name, lease, 0), 0, time.Now().Add(callTimeout))
+	grant := c.queue(name, lease)
 	for !grant.Granted {
-		if grant.Code != "lock_held" {
-			go c.revoke(lease)
-			time.Sleep(jitter(time.Second))
-		}
+		go c.revoke(lease)
+		time.Sleep(jitter(time.Second))
 		lease = newLease()
 		grant = c.queue(name, lease)
 	}
 	return func() {
-		c.renew(lease, grant, nil)
+		c.renew(lease, grant)
 		go func() {
 			c.revoke(lease)
 			c.mutex.Lock()
@@ -95,39 +93,31 @@ func (c *client) revoke(lease string) {
 	c.call("leases/revoke", fmt.Sprintf(`{"lease":%q}`, lease), 0, time.Now().Add(ttl))
 }
 
-// queue creates a lease, and waits until it gets the lock or ends.
+// queue waits until the request gets the lock or ends. Its attempts are short until a node says that it waits.
 func (c *client) queue(name, lease string) reply {
-	body := fmt.Sprintf(`{"lease":%q,"owner":%q,"ttl_ms":%d}`, lease, owner, ttl.Milliseconds())
-	r := c.call("leases", body, 0, time.Now().Add(callTimeout))
-	if r.Code != "" {
+	const wait = 24 * time.Hour
+	body := acquireBody(name, lease, wait)
+	r := c.call("acquire", body, 0, time.Now().Add(callTimeout))
+	if r.Code != "still_waiting" {
 		return r
 	}
 	done := make(chan struct{})
 	defer close(done)
-	go c.renew(lease, r, done)
 	go c.probeDuringWait(done)
-	const wait = 24 * time.Hour
-	for r.Code = "still_waiting"; r.Code == "still_waiting"; {
-		r = c.call("acquire", acquireBody(name, lease, wait), ttl/2, time.Now().Add(wait))
+	for r.Code == "still_waiting" {
+		r = c.call("acquire", body, ttl/2, time.Now().Add(wait))
 	}
 	return r
 }
 
-// renew returns when a holder has lost its lock. A standby has no local deadline, and renews until `done` is closed.
-func (c *client) renew(lease string, last reply, done <-chan struct{}) {
+// renew returns when the lock is lost.
+func (c *client) renew(lease string, last reply) {
 	for {
 		began := last.sent.Add(last.RemainingMS*time.Millisecond - ttl)
-		if !sleep(time.Until(began.Add(last.RenewAfterMS*time.Millisecond)), done) {
-			return
-		}
+		time.Sleep(time.Until(began.Add(last.RenewAfterMS * time.Millisecond)))
 		until := began.Add(safeTime)
-		if done != nil {
-			until = time.Now().Add(callTimeout)
-		}
-		r := c.call("renew", fmt.Sprintf(`{"lease":%q}`, lease), 0, until)
-		if r.Code == "" && time.Now().Before(until) && (done != nil || len(r.Holds) > 0) {
-			last = r
-		} else if done == nil || !sleep(500*time.Millisecond, done) {
+		last = c.call("renew", fmt.Sprintf(`{"lease":%q}`, lease), 0, until)
+		if last.Code != "" || !time.Now().Before(until) || len(last.Holds) == 0 {
 			return
 		}
 	}

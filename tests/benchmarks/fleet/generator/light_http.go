@@ -69,7 +69,12 @@ func (c *client) send(n *node, target, body string, timeout time.Duration, waits
 		c.waitsOn = conn
 		c.mutex.Unlock()
 	}
-	head := fmt.Sprintf("%s HTTP/1.1\r\nHost: %s\r\nPalisade-Timeout-Ms: %d\r\n", target, n.address, timeout.Milliseconds()*9/10)
+	limit := timeout
+	if target == "POST /v1/acquire" && !waits {
+		// If the request queues, the node uses all its time.
+		limit = longer(timeout-time.Second/3, timeout/2)
+	}
+	head := fmt.Sprintf("%s HTTP/1.1\r\nHost: %s\r\nPalisade-Timeout-Ms: %d\r\n", target, n.address, limit.Milliseconds()*9/10)
 	if body != "" {
 		head += fmt.Sprintf("Authorization: Bearer %s\r\nContent-Type: application/json\r\nContent-Length: %d\r\n", c.token, len(body))
 	}
