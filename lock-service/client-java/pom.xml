@@ -26,6 +26,13 @@
   </properties>
   <dependencies>
     <dependency>
+      <groupId>org.apache.httpcomponents.core5</groupId>
+      <artifactId>httpcore5</artifactId>
+      <version>5.5.1</version>
+      <!-- The jar contains a relocated copy, so applications must not inherit this dependency. -->
+      <optional>true</optional>
+    </dependency>
+    <dependency>
       <groupId>org.junit.jupiter</groupId>
       <artifactId>junit-jupiter</artifactId>
       <version>6.1.3</version>
@@ -83,7 +90,6 @@
           <execution>
             <id>default-testCompile</id>
             <configuration>
-              <useModulePath>false</useModulePath>
               <compileSourceRoots>
                 <root>${project.basedir}/tests</root>
                 <root>${project.basedir}/examples</root>
@@ -98,18 +104,15 @@
         <artifactId>maven-surefire-plugin</artifactId>
         <version>3.7.0</version>
         <configuration>
-          <useModulePath>false</useModulePath>
-          <!-- With an empty hosts file, no test asks the real DNS. The client must check TLS names although the JDK is told
-               not to. -->
-          <argLine>
-            -Djdk.net.hosts.file=/dev/null -Djdk.internal.httpclient.disableHostnameVerification=true
-            -Djdk.http.auth.tunneling.disabledSchemes=
-          </argLine>
+          <!-- With an empty hosts file, no test asks the real DNS. -->
+          <argLine>-Djdk.net.hosts.file=/dev/null</argLine>
         </configuration>
       </plugin>
       <plugin>
         <artifactId>maven-jar-plugin</artifactId>
         <version>3.5.1</version>
+        <!-- Otherwise a second build would shade the result of the first. -->
+        <configuration><forceCreation>true</forceCreation></configuration>
       </plugin>
       <plugin>
         <artifactId>maven-source-plugin</artifactId>
@@ -120,6 +123,40 @@
         <artifactId>maven-javadoc-plugin</artifactId>
         <version>3.12.0</version>
         <executions><execution><goals><goal>jar</goal></goals></execution></executions>
+      </plugin>
+      <plugin>
+        <artifactId>maven-shade-plugin</artifactId>
+        <version>3.6.2</version>
+        <executions><execution><goals><goal>shade</goal></goals></execution></executions>
+        <configuration>
+          <createDependencyReducedPom>false</createDependencyReducedPom>
+          <minimizeJar>true</minimizeJar>
+          <relocations>
+            <relocation><pattern>org.apache.hc</pattern><shadedPattern>palisade.shaded.hc</shadedPattern></relocation>
+            <relocation>
+              <rawString>true</rawString>
+              <pattern>^META-INF/(LICENSE|NOTICE)$</pattern>
+              <shadedPattern>META-INF/licenses/httpcore5/$1</shadedPattern>
+            </relocation>
+          </relocations>
+          <filters>
+            <filter>
+              <artifact>org.apache.httpcomponents.core5:*</artifact>
+              <excludes><exclude>META-INF/MANIFEST.MF</exclude><exclude>META-INF/DEPENDENCIES</exclude></excludes>
+            </filter>
+          </filters>
+        </configuration>
+      </plugin>
+      <plugin>
+        <!-- The module descriptor comes last, because it must describe the jar with the relocated classes. -->
+        <groupId>org.moditect</groupId>
+        <artifactId>moditect-maven-plugin</artifactId>
+        <version>1.3.0.Final</version>
+        <executions><execution><phase>package</phase><goals><goal>add-module-info</goal></goals></execution></executions>
+        <configuration>
+          <overwriteExistingFiles>true</overwriteExistingFiles>
+          <module><moduleInfoFile>src/main/module/module-info.java</moduleInfoFile></module>
+        </configuration>
       </plugin>
     </plugins>
   </build>

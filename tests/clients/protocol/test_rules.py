@@ -144,17 +144,17 @@ def test_short_program_does_not_look_for_the_leader(user: User) -> None:
 
 def test_connection_of_an_abandoned_request_is_reset(user: User) -> None:
     """After an ordinary close, the kernel still sends the request again if its packet was lost."""
-    expected = "closed" if user.open(at_first((UPDATE,), reply(HANG))).get("cannot_reset") else "reset"
+    user.open(at_first((UPDATE,), reply(HANG)))
     user.hold()
     user.ok("set_value", value="old")
-    assert eventually("the client gives up", lambda: user.nodes.to(UPDATE)[0].end) == expected
+    assert eventually("the client gives up", lambda: user.nodes.to(UPDATE)[0].end) == "reset"
     user.ok("unlock")
     user.nodes.script = always(ACQUIRE, reply(HANG))
     before = len(user.nodes.to(ACQUIRE))
     user.program.send("lock", name="b", ttl_ms=LONG_TTL_MS)
     waiting = eventually("the request waits", lambda: user.nodes.to(ACQUIRE)[before:])[0]
     user.program.send("cancel")
-    assert eventually("the client cancels", lambda: waiting.end) == expected
+    assert eventually("the client cancels", lambda: waiting.end) == "reset"
 
 
 @pytest.mark.nodes(2)
@@ -890,9 +890,8 @@ def test_http_proxy_gets_the_password_and_the_name_of_the_node(user: User) -> No
     assert not any(request.node for request in user.nodes.requests)
 
 
-@pytest.mark.without("java")
 def test_http_proxy_gets_one_plain_request_per_connection(user: User) -> None:
-    """Some proxies close the connection without saying so. The JDK's client does not let a program set this header."""
+    """Some proxies close the connection without saying so."""
     user.open(healthy, proxy=proxy(user))
     assert read_in_form(user, sized).headers["connection"] == "close"
 
@@ -914,8 +913,7 @@ def test_http_request_is_reset_under_tls_and_at_a_proxy(user: User) -> None:
     by_proxy = {"proxy": proxy(user)}
     for url, options in ((secure, {"ca": ca}), (secure, {"ca": ca, **by_proxy}), (plain, by_proxy)):
         before = len(user.nodes.requests)
-        if user.open(at_first(("/v1/fence",), reply(HANG)), endpoints=url, **options).get("cannot_reset"):
-            return
+        user.open(at_first(("/v1/fence",), reply(HANG)), endpoints=url, **options)
         user.node_of_a_read()
         ends = eventually("it gives up", lambda new=before: {it.end for it in user.nodes.requests[new:] if it.end})
         assert ends == {"reset"}, options

@@ -7,6 +7,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
+import static org.junit.jupiter.api.Assertions.fail;
 import static palisade.client.RawServer.FREE;
 import static palisade.client.RawServer.response;
 import static palisade.client.ScriptedNodes.GRANT;
@@ -28,6 +29,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
@@ -106,13 +108,22 @@ class GatewaysTest {
     }
 
     @Test
-    void proxy_that_refuses_a_tunnel_names_the_setting_of_the_jdk() throws Exception {
-        try (var proxy = new RawServer((head, connection) -> response(407, ""));
-                var client = client(DEAD.replace("http", "https")).proxy(proxy.url.replace("//", "//u:sesame@"))
-                        .timeout(ofMillis(500)).build()) {
-            // On a busy machine, a call can end before the proxy answers.
-            eventually("the error names it", () -> assertThrows(UnavailableException.class, () -> client.holders("a"))
-                    .getMessage().contains("disabledSchemes"));
+    void the_name_of_a_proxy_is_resolved_within_the_timeout() throws Exception {
+        var dns = new CompletableFuture<InetAddress[]>();
+        try (var proxy = node(); var client = client("my_node").proxy("http://proxy.test:" + proxy.address.getPort()).build()) {
+            client.cluster.names.resolver = host -> host.equals("proxy.test") ? dns.join() : fail("a lookup of " + host);
+            Node node = client.cluster.nodes.getFirst();
+            assertThrows(Exchange.NotConnected.class, () -> client.cluster.transport.send(node, Transport.HEALTH_CHECK, 100));
+            dns.complete(InetAddress.getAllByName("127.0.0.1"));
+            assertEquals(List.of(), client.holders("a"));
+        }
+    }
+
+    @Test
+    void headers_for_a_proxy_do_not_reach_the_node() throws Exception {
+        try (var node = node(); var client = node.client().headers(Map.of("Proxy-Authorization", "sesame")).build()) {
+            client.holders("a");
+            assertFalse(node.heads.toString().contains("sesame"));
         }
     }
 
@@ -193,7 +204,7 @@ class GatewaysTest {
                     assertEquals(List.of(), client.holders("a"));
                     assertEquals("granted", watch.next().type());
                     assertEquals(proxy.address,
-                            client.cluster.transport.routes.to(client.cluster.nodes.get(0), 0).get(0).proxy());
+                            client.cluster.transport.routes.to(client.cluster.nodes.get(0), 0).proxy());
                 }
             }
         } finally {

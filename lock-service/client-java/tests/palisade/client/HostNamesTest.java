@@ -8,7 +8,7 @@ import static palisade.client.TestCluster.eventually;
 
 import java.io.IOException;
 import java.net.InetAddress;
-import java.net.URI;
+import java.net.ServerSocket;
 import java.net.UnknownHostException;
 import java.util.ArrayList;
 import java.util.List;
@@ -20,8 +20,8 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 
 /**
- * Tests with a fake resolver that fails or hangs. Both nodes, a.test and b.test, listen at 127.0.0.1. The HTTP client
- * itself never finds these names, as if DNS had failed just after each lookup.
+ * Tests with a fake resolver that fails or hangs. Both nodes, a.test and b.test, listen at 127.0.0.1. Each request needs a
+ * new connection, and so an address.
  */
 class HostNamesTest {
     /** The address of both names. Lookups fail while it is null, and hang while the gate has no permits. */
@@ -30,13 +30,13 @@ class HostNamesTest {
     /** How many lookups of b.test have begun, and how many have got an address. */
     private final AtomicInteger lookups = new AtomicInteger();
     private final AtomicInteger answers = new AtomicInteger();
-    private ScriptedNodes server;
+    private RawServer server;
     private Cluster cluster;
 
     @BeforeEach
     void start() throws IOException {
-        server = new ScriptedNodes(1, request -> new ScriptedNodes.Answer(200, "ok"));
-        int port = URI.create(server.urls.get(0)).getPort();
+        server = new RawServer((_, _) -> "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
+        int port = server.address.getPort();
         cluster = PalisadeClient.of("a.test:" + port, "b.test:" + port).cluster;
         cluster.names.resolver = this::lookUp;
     }
@@ -100,8 +100,17 @@ class HostNamesTest {
     }
 
     @Test
+    void connect_leaves_an_address_that_accepts_connections_but_hangs() throws Exception {
+        address = "127.0.0.2,127.0.0.1";
+        try (var _ = new ServerSocket(server.address.getPort(), 1, InetAddress.getByName("127.0.0.2"))) {
+            assertThrows(IOException.class, () -> cluster.transport.send(cluster.nodes.get(0), Transport.HEALTH_CHECK, 500));
+            eventually("the other address is used", () -> cluster.transport.send(cluster.nodes.get(0), Transport.HEALTH_CHECK, 500) != null);
+        }
+    }
+
+    @Test
     void connect_accepts_a_name_with_an_underscore() throws Exception {
-        cluster = PalisadeClient.of(server.urls.get(0).replace("127.0.0.1", "my_node")).cluster;
+        cluster = PalisadeClient.of(server.url.replace("127.0.0.1", "my_node")).cluster;
         cluster.names.resolver = this::lookUp;
         connect(0);
     }

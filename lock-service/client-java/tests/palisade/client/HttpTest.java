@@ -4,6 +4,8 @@ import static java.time.Duration.ofMillis;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTimeoutPreemptively;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 import static palisade.client.RawServer.FREE;
 import static palisade.client.RawServer.response;
 import static palisade.client.TestCluster.TEST_TIMEOUT;
@@ -11,15 +13,24 @@ import static palisade.client.TestCluster.eventually;
 
 import java.io.ByteArrayOutputStream;
 import java.io.IOException;
+import java.net.InetAddress;
+import java.net.ServerSocket;
 import java.net.Socket;
+import java.net.SocketException;
+import java.net.SocketTimeoutException;
 import java.net.http.HttpClient;
 import java.nio.charset.StandardCharsets;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.zip.GZIPOutputStream;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /** Tests the client with every kind of legal HTTP, and what it does with connections. */
 class HttpTest {
@@ -43,6 +54,10 @@ class HttpTest {
         return client.cluster.transport.send(client.cluster.nodes.get(0), request, TEST_TIMEOUT);
     }
 
+    private static PalisadeClient client(RawServer server, boolean hasOwnClient) {
+        return server.client().httpClient(hasOwnClient ? HttpClient.newHttpClient() : null).build();
+    }
+
     private static void awaitClosed(Socket connection) throws Exception {
         eventually("the client has closed the connection", connection::isClosed);
     }
@@ -55,13 +70,14 @@ class HttpTest {
         }
     }
 
-    @Test
-    void send_closes_the_connection_of_a_foreign_response() throws Exception {
+    @ParameterizedTest
+    @ValueSource(booleans = {false, true})
+    void send_closes_the_connection_of_a_foreign_response(boolean hasOwnClient) throws Exception {
         String foreign = FREE.replace("\"a\"", "\"b\"");
         for (String response : List.of(response(200, foreign), CHUNKED + "\r\n" + chunk(foreign) + chunk(""),
                 CHUNKED + "content-encoding: gzip\r\n\r\n" + chunk(gzip(foreign)) + chunk(""))) {
             try (var server = new RawServer((head, connection) -> response);
-                    var client = server.client().httpClient(HttpClient.newHttpClient()).build()) {
+                    var client = client(server, hasOwnClient)) {
                 for (int request = 0; request < 10; request++) {
                     assertFalse(send(client, "{}", false).isExpected());
                 }
@@ -71,10 +87,63 @@ class HttpTest {
     }
 
     @Test
-    void send_closes_the_connection_when_it_is_interrupted_or_aborted() throws Exception {
+    void send_does_not_take_a_surplus_response_for_the_next_one() throws Exception {
+        try (var server = new RawServer((_, _) -> response(200, FREE) + response(200, FREE.replace("1.0", "0.5")));
+                var client = server.client().build()) {
+            for (int request = 0; request < 2; request++) {
+                assertEquals("1.0", send(client, "{}", false).body().get("position"));
+            }
+        }
+    }
+
+    @Test
+    void send_refuses_a_head_without_an_end() throws Exception {
+        for (String head : List.of("x: " + "y".repeat(1 << 20), "x: y\r\n".repeat(1 << 16))) {
+            try (var server = new RawServer((_, _) -> "HTTP/1.1 200 OK\r\n" + head); var client = server.client().build()) {
+                String message = assertThrows(IOException.class, () -> send(client, "{}", false)).getMessage();
+                assertTrue(message.matches("Maximum .* exceeded"), message);
+            }
+        }
+    }
+
+    @Test
+    @Timeout(120)
+    void send_ends_in_time_if_the_server_reads_nothing() throws Exception {
+        try (var frozen = new ServerSocket(0, 1, InetAddress.getLoopbackAddress());
+                var client = PalisadeClient.of("127.0.0.1:" + frozen.getLocalPort())) {
+            var request = new Transport.Request("/", Map.of(), " ".repeat(32 << 20), false, _ -> true);
+            var error = assertThrows(IOException.class, () -> client.cluster.transport.send(client.cluster.nodes.getFirst(), request, 500));
+            assertEquals("no response in time", error.getMessage());
+        }
+    }
+
+    @ParameterizedTest
+    @CsvSource({"false, interrupt", "true, interrupt", "false, abort", "true, abort"})
+    void send_resets_the_connection_in_any_kind_of_thread(boolean isVirtual, String end) throws Exception {
+        try (var listener = new ServerSocket(0, 1, InetAddress.getLoopbackAddress());
+                var client = PalisadeClient.of("127.0.0.1:" + listener.getLocalPort())) {
+            Class<? extends Exception> expected = end.equals("abort") ? SocketTimeoutException.class : InterruptedException.class;
+            var sending = new FutureTask<>(() -> {
+                assertThrows(expected, () -> send(client, "{}", true));
+                return Thread.currentThread().isInterrupted();
+            });
+            Thread sender = (isVirtual ? Thread.ofVirtual() : Thread.ofPlatform()).start(sending);
+            try (Socket connection = listener.accept()) {
+                connection.setSoTimeout((int) TEST_TIMEOUT);
+                assertEquals('P', connection.getInputStream().read());
+                (end.equals("abort") ? (Runnable) client.cluster.nodes.getFirst()::closeWaits : (Runnable) sender::interrupt).run();
+                assertFalse(sending.get(TEST_TIMEOUT, TimeUnit.MILLISECONDS));
+                assertThrows(SocketException.class, connection.getInputStream()::readAllBytes);
+            }
+        }
+    }
+
+    @ParameterizedTest
+    @ValueSource(booleans = {false, true})
+    void send_closes_the_connection_when_it_is_interrupted_or_aborted(boolean hasOwnClient) throws Exception {
         for (String partial : List.of("", CHUNKED + "\r\n")) {
             for (String end : List.of("interrupt", "interrupt a wait", "abort a wait")) {
-                try (var server = new RawServer((head, connection) -> partial); var client = server.client().build()) {
+                try (var server = new RawServer((head, connection) -> partial); var client = client(server, hasOwnClient)) {
                     var sending = new FutureTask<>(() -> send(client, "{}", end.endsWith("wait")));
                     new Thread(sending).start();
                     eventually("the request has arrived", () -> !server.heads.isEmpty());
@@ -104,8 +173,9 @@ class HttpTest {
         }
     }
 
-    @Test
-    void next_reads_a_compressed_stream_and_close_ends_its_connection() throws Exception {
+    @ParameterizedTest
+    @ValueSource(booleans = {false, true})
+    void next_reads_a_compressed_stream_and_close_ends_its_connection(boolean hasOwnClient) throws Exception {
         String event = "data: {\"type\":\"granted\",\"lock\":\"a\",\"position\":\"2.0\"}\n\n";
         var packed = new ByteArrayOutputStream();
         var output = new GZIPOutputStream(packed, true);
@@ -114,19 +184,31 @@ class HttpTest {
         String stream = CHUNKED + "content-encoding: gzip\r\n\r\n"
                 + chunk(packed.toString(StandardCharsets.ISO_8859_1));
         try (var server = new RawServer((head, connection) -> stream)) {
-            try (var watch = server.client().build().watch("a")) {
+            try (var watch = client(server, hasOwnClient).watch("a")) {
                 assertEquals("granted", watch.next().type());
             }
             awaitClosed(server.connections.get(server.connections.size() - 1));
         }
     }
 
-    @Test
-    void next_ends_at_an_interrupt_or_a_close() throws Exception {
+    @ParameterizedTest
+    @ValueSource(booleans = {false, true})
+    void next_leaves_a_connection_that_stays_silent(boolean hasOwnClient) throws Exception {
+        var isFirst = new AtomicBoolean(true);
+        String event = "data: {\"type\":\"granted\",\"lock\":\"a\",\"position\":\"2.0\"}\n\n";
+        try (var server = new RawServer((_, _) -> CHUNKED + "\r\n" + (isFirst.getAndSet(false) ? "" : chunk(event)));
+                var watch = client(server, hasOwnClient).watch("a")) {
+            assertEquals("granted", assertTimeoutPreemptively(ofMillis(TEST_TIMEOUT), watch::next).type());
+        }
+    }
+
+    @ParameterizedTest
+    @ValueSource(booleans = {false, true})
+    void next_ends_at_an_interrupt_or_a_close(boolean hasOwnClient) throws Exception {
         String heartbeat = CHUNKED + "\r\n" + chunk("event: heartbeat\ndata: {\"position\":\"1.0\"}\n\n");
         for (Class<? extends Exception> end : List.of(InterruptedException.class, IllegalStateException.class)) {
             try (var server = new RawServer((head, connection) -> heartbeat)) {
-                Watch watch = server.client().build().watch("a");
+                Watch watch = client(server, hasOwnClient).watch("a");
                 var reading = new FutureTask<>(() -> assertThrows(end, watch::next));
                 Thread reader = new Thread(reading);
                 reader.start();

@@ -168,7 +168,7 @@ final class JudgeProgram {
                 options.pathPrefix(Json.text(request, "path_prefix"));
                 setCommonOptions(options, request);
                 client = new BuggyClient(options);
-                return Map.of("cannot_reset", true); // The JDK's HTTP client has no way to set SO_LINGER.
+                return Map.of();
             }
             case "settings" -> {
                 return settings(request);

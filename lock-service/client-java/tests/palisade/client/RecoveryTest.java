@@ -1,5 +1,6 @@
 package palisade.client;
 
+import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
@@ -11,10 +12,9 @@ import static palisade.client.TestCluster.eventually;
 
 import java.io.IOException;
 import java.net.Socket;
+import java.net.SocketTimeoutException;
 import java.net.http.HttpClient;
-import java.net.http.HttpTimeoutException;
 import java.util.ArrayList;
-import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
@@ -23,11 +23,11 @@ import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ForkJoinPool;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.Semaphore;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
-import javax.net.ssl.SSLContext;
 import org.junit.jupiter.api.Test;
 
-/** Tests that the client recovers from dead connections, dead threads, slow responses and a busy JVM. */
+/** Tests that the client recovers from dead connections, interrupted threads, slow responses and a busy JVM. */
 class RecoveryTest {
     private static final int IDLE_CONNECTIONS = 100;
 
@@ -85,40 +85,28 @@ class RecoveryTest {
     }
 
     @Test
-    void calls_and_watches_outlive_the_thread_of_the_http_client() throws Exception {
-        String event = "data: {\"type\":\"granted\",\"lock\":\"a\",\"position\":\"2.0\"}\n\n";
-        for (boolean isWatch : List.of(false, true)) {
-            try (var node = new RawServer((head, connection) -> response(200, isWatch ? event : FREE))) {
-                var job = new ThreadGroup("job");
-                var building = new FutureTask<>(node.client()::build);
-                new Thread(job, building).start();
-                try (var client = building.get(); var watch = client.watch("a")) {
-                    eventually("the threads have ended", () -> {
-                        job.interrupt();
-                        return job.activeCount() == 0;
-                    });
-                    var asking = new FutureTask<>(() -> isWatch ? watch.next() : client.holders("a"));
-                    new Thread(asking).start();
-                    eventually("the node has answered", asking::isDone);
-                    asking.get();
-                }
-            }
+    void an_idle_connection_that_the_server_has_closed_gets_no_request() throws Exception {
+        try (var node = new RawServer((_, _) -> response(200, FREE)); var client = node.client().build()) {
+            send(client, false);
+            node.connections.getFirst().shutdownOutput();
+            assertEquals(200, send(client, false).status());
+            assertEquals(2, node.connections.size());
         }
     }
 
     @Test
-    void a_lasting_failure_replaces_the_http_client_ever_more_rarely() throws Exception {
-        SSLContext tls = SSLContext.getDefault();
-        var own = new OwnClient(() -> tls, new Threads().http, new OwnClient.Key(null, null), () -> TEST_TIMEOUT);
-        Set<HttpClient> seen = new HashSet<>();
-        long began = now();
-        eventually("it is replaced twice", () -> {
-            try (var loan = own.borrow()) {
-                own.recordFailure(loan.client(), "http://down");
-                return seen.add(loan.client()) && seen.size() == 3;
+    void time_limits_outlive_an_interrupt_of_the_clients_threads() throws Exception {
+        var job = new ThreadGroup("job");
+        try (var node = new RawServer((_, _) -> ""); var client = node.client().build()) {
+            Runnable timeOut = () -> assertThrows(IOException.class,
+                    () -> client.cluster.transport.send(client.cluster.nodes.getFirst(), Transport.HEALTH_CHECK, 100));
+            for (int round = 0; round < 2; round++) {
+                var asking = new FutureTask<>(timeOut, null);
+                new Thread(job, asking).start();
+                asking.get(TEST_TIMEOUT, TimeUnit.MILLISECONDS);
+                job.interrupt(); // The timer's thread belongs to the group of the thread that has needed it first.
             }
-        });
-        assertTrue(now() - began > 2_500);
+        }
     }
 
     @Test
@@ -147,8 +135,8 @@ class RecoveryTest {
             throw new IOException("cut");
         })) {
             started.await();
-            var error = assertThrows(IOException.class, () -> send(node.client().build(), true));
-            assertFalse(error instanceof HttpTimeoutException);
+            var client = node.client().httpClient(HttpClient.newHttpClient()).build();
+            assertFalse(assertThrows(IOException.class, () -> send(client, true)) instanceof SocketTimeoutException);
         } finally {
             gate.release(tasks);
         }

@@ -35,6 +35,7 @@ class TlsTest {
     private static SSLContext tls;
     private static int port;
     private static volatile List<SNIServerName> requestedNames;
+    private static volatile String requestedHost;
 
     @BeforeAll
     static void start() throws Exception {
@@ -68,6 +69,7 @@ class TlsTest {
             try (exchange) {
                 requestedNames = ((ExtendedSSLSession) ((HttpsExchange) exchange).getSSLSession())
                         .getRequestedServerNames();
+                requestedHost = exchange.getRequestHeaders().getFirst("host");
                 exchange.sendResponseHeaders(200, RawServer.FREE.length());
                 exchange.getResponseBody().write(RawServer.FREE.getBytes(StandardCharsets.UTF_8));
             }
@@ -131,6 +133,7 @@ class TlsTest {
             client.cluster.names.resolver = host -> InetAddress.getAllByName("127.0.0.1");
         }
         right.holders("a");
+        assertEquals("a.test:" + port, requestedHost);
         assertEquals(List.of(new SNIHostName("a.test")), requestedNames);
         // The certificate is valid for the address, but that must not be enough.
         String message = assertThrows(UnavailableException.class, () -> wrong.holders("a")).getMessage();
@@ -138,8 +141,16 @@ class TlsTest {
     }
 
     @Test
+    void a_rejected_certificate_is_reported_although_another_address_refuses_connections() throws Exception {
+        try (var client = trusting("b.test").certificate(file("both.pem")).build()) {
+            client.cluster.names.resolver = _ -> new InetAddress[] {InetAddress.ofLiteral("127.0.0.1"), InetAddress.ofLiteral("127.0.0.2")};
+            String message = assertThrows(UnavailableException.class, () -> client.holders("a")).getMessage();
+            assertTrue(message.contains("its certificate is not accepted"), message);
+        }
+    }
+
+    @Test
     void a_wrong_name_is_refused_through_a_proxy() throws Exception {
-        // tests/clients/test-java tells the JDK's HTTP client not to check names. That must not apply to this client.
         try (var proxy = new RawServer((head, connection) -> RawServer.tunnel(connection, port))) {
             var client = trusting("b.test").certificate(file("both.pem")).proxy(proxy.url).build();
             String message = assertThrows(UnavailableException.class, () -> client.holders("a")).getMessage();

@@ -4,7 +4,7 @@ import static palisade.client.BootClock.now;
 
 import java.io.EOFException;
 import java.io.IOException;
-import java.net.http.HttpTimeoutException;
+import java.net.SocketTimeoutException;
 import java.nio.channels.UnresolvedAddressException;
 import java.security.cert.CertPathBuilderException;
 import java.security.cert.CertificateException;
@@ -16,6 +16,7 @@ import java.util.Set;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 import java.util.function.Predicate;
@@ -74,8 +75,6 @@ class Call {
 
     private static final String PEER_PORT_HINT = "this is a peer port";
     private static final String PROXY_PASSWORD_HINT = "the proxy requires a valid user and password (HTTP 407)";
-    private static final String TUNNEL_PASSWORD_HINT =
-            ", which Java sends for https only if it is started with -Djdk.http.auth.tunneling.disabledSchemes=";
 
     private final Cluster cluster;
     private final String path;
@@ -101,7 +100,7 @@ class Call {
 
     private final Map<String, String> failures = new LinkedHashMap<>();
     /** The limit of concurrent requests that the current attempt counts against, or null. */
-    private Semaphore turn;
+    private final AtomicReference<Semaphore> turn = new AtomicReference<>();
     private Map<String, Object> rejection;
     private boolean maybeApplied;
     /** Whether a node has answered with an error. Until then, only connections or proxies have failed. */
@@ -304,13 +303,13 @@ class Call {
         }
         long countsFrom = isRelease ? Math.min(now(), cluster.failingSince.get()) : now();
         until += until == 0 ? 0 : Math.max(countsFrom - queued, 0);
-        turn = turns;
+        turn.set(turns);
     }
 
     private void endTurn() {
-        if (turn != null) {
-            turn.release();
-            turn = null;
+        Semaphore turns = turn.getAndSet(null);
+        if (turns != null) {
+            turns.release();
         }
     }
 
@@ -404,7 +403,7 @@ class Call {
             maybeApplied |= status != 421;
             reason = switch (status) {
                 case 421 -> PEER_PORT_HINT;
-                case 407 -> PROXY_PASSWORD_HINT + (node.isTls ? TUNNEL_PASSWORD_HINT : "");
+                case 407 -> PROXY_PASSWORD_HINT;
                 default -> "HTTP " + status + ", not from Palisade";
             };
         } else if (code.equals("unauthenticated") && rejections.shouldRetry(token, cluster)) {
@@ -490,15 +489,15 @@ class Call {
         if (message.toLowerCase(Locale.ROOT).contains("unrecognized ssl message")) {
             return "the node serves http, not https";
         }
-        if (message.startsWith("Tunnel failed")) {
-            return "the proxy refused to connect to it (" + message + ")";
+        if (cause instanceof Connection.TunnelRefused refusal) {
+            return refusal.status == 407 ? PROXY_PASSWORD_HINT : message;
         }
         if (cause instanceof SSLException && message.matches(".*(certificate_required|bad_certificate|unknown_ca).*")) {
             return "it requires a valid client certificate: see certificate(...) (" + message + ")";
         }
-        boolean isTimeout = error instanceof HttpTimeoutException || error.getCause() instanceof HttpTimeoutException;
+        boolean isTimeout = cause instanceof SocketTimeoutException;
         if (error instanceof Exchange.NotConnected) {
-            // The HTTP client gives no message if the connection is refused, or if the name does not resolve.
+            // The JDK's HTTP client gives no message if the connection is refused, or if the name does not resolve.
             String why = isTimeout ? "no response in time" : cause instanceof UnresolvedAddressException ? "unknown host"
                     : cause.getMessage() == null ? "refused or unreachable" : message;
             return "cannot connect (" + why + ")";

@@ -224,6 +224,6 @@ final class Cluster {
         });
         hasEndedRetries = true;
         renewals.leases.clear();
-        transport.close();
+        transport.idle.close();
     }
 }

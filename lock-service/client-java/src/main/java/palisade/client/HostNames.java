@@ -10,11 +10,14 @@ import java.util.Collections;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Executor;
 import java.util.concurrent.TimeUnit;
+import java.util.stream.Stream;
 
-/** Resolves the host names of nodes, and keeps their last addresses for the time when DNS fails. */
+/** Resolves the host names of nodes and proxies, and keeps their last addresses for the time when DNS fails. */
 final class HostNames {
     /** The shortest time from the beginning of one lookup of a name to the next, in milliseconds. */
     private static final long LOOKUP_INTERVAL = 1_000;
@@ -26,16 +29,11 @@ final class HostNames {
         InetAddress[] lookUp(String host) throws UnknownHostException;
     }
 
-    /**
-     * The addresses of a host, the most promising first. {@code current} is the one that the JDK's HTTP client would
-     * find now, or null if DNS fails.
-     */
-    record Addresses(List<InetAddress> all, InetAddress current) {}
-
     /** Tests replace it. */
     volatile Resolver resolver = InetAddress::getAllByName;
 
     private final Map<String, Name> names = new HashMap<>();
+    private final Map<String, Name> proxies = new ConcurrentHashMap<>();
     private final Executor threads;
 
     HostNames(List<Node> nodes, Executor threads) {
@@ -43,16 +41,23 @@ final class HostNames {
         nodes.forEach(node -> names.put(node.host, new Name(node.host)));
     }
 
-    /** Returns at least one address of a node's host, within {@code limit} milliseconds. */
-    Addresses resolve(String host, long limit) throws IOException, InterruptedException {
+    /** Returns at least one address of a node's host, the most promising first, within {@code limit} milliseconds. */
+    List<InetAddress> resolve(String host, long limit) throws IOException, InterruptedException {
         // Look up the other hosts too. The client may first need them when DNS has already failed.
         names.values().forEach(Name::beginLookupIfDue);
         return names.get(host).addresses(limit);
     }
 
-    /** Records that a request to this address failed. Null stands for the first address of DNS. */
+    /** The same for a proxy. */
+    List<InetAddress> resolveProxy(String host, long limit) throws IOException, InterruptedException {
+        Name name = proxies.computeIfAbsent(host, Name::new);
+        name.beginLookupIfDue();
+        return name.addresses(limit);
+    }
+
+    /** Records that a request to this address has failed. */
     void recordFailure(String host, InetAddress address) {
-        names.get(host).recordFailure(address);
+        Stream.of(names.get(host), proxies.get(host)).filter(Objects::nonNull).forEach(name -> name.recordFailure(address));
     }
 
     /** One host. It has at most one lookup at a time, which runs in another thread because it may hang. */
@@ -61,8 +66,6 @@ final class HostNames {
         /** The result of the last lookup that succeeded, and the error of the last one that failed. */
         private volatile List<InetAddress> addresses = List.of();
         private volatile UnknownHostException failure;
-        /** Whether the last lookup that ended has succeeded. */
-        private volatile boolean isResolving;
         /** The index of the address to try first. */
         private int first;
         /** When the newest lookup began. The latch opens when that lookup ends. */
@@ -85,10 +88,8 @@ final class HostNames {
         private void lookUp(CountDownLatch latch) {
             try {
                 addresses = List.of(resolver.lookUp(host));
-                isResolving = true;
             } catch (UnknownHostException error) {
                 failure = error;
-                isResolving = false;
             } finally {
                 latch.countDown();
             }
@@ -96,25 +97,24 @@ final class HostNames {
 
         synchronized void recordFailure(InetAddress address) {
             List<InetAddress> known = addresses;
-            if (!known.isEmpty() && first % known.size() == (address == null ? 0 : known.indexOf(address))) {
+            if (!known.isEmpty() && first % known.size() == known.indexOf(address)) {
                 first = (first + 1) % known.size();
             }
         }
 
-        private synchronized Addresses ordered(boolean hasEnded) {
+        private synchronized List<InetAddress> ordered() {
             List<InetAddress> all = new ArrayList<>(addresses);
-            InetAddress current = hasEnded && isResolving ? all.get(0) : null;
             Collections.rotate(all, -first);
-            return new Addresses(all, current);
+            return all;
         }
 
-        Addresses addresses(long limit) throws IOException, InterruptedException {
+        List<InetAddress> addresses(long limit) throws IOException, InterruptedException {
             long patience = addresses.isEmpty() ? Math.max(limit, 1) : Math.min(beganAt + PATIENCE - now(), limit / 2);
             boolean hasEnded = done.await(patience, TimeUnit.MILLISECONDS);
             if (addresses.isEmpty()) {
                 throw new IOException(hasEnded ? "unknown host" : "the host's address is not found in time", failure);
             }
-            return ordered(hasEnded);
+            return ordered();
         }
     }
 }

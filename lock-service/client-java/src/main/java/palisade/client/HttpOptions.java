@@ -38,6 +38,16 @@ record HttpOptions(InetSocketAddress proxy, Map<String, String> headers, String 
         return new HttpOptions(proxy, headers, parsePathPrefix(options.pathPrefix));
     }
 
+    /** Returns the headers of a request, except those that belong to its connection or say its length. */
+    Map<String, String> headersOf(Transport.Request request) {
+        Map<String, String> all = new LinkedHashMap<>(headers);
+        all.putAll(request.headers());
+        if (request.body() != null) {
+            all.put("content-type", "application/json");
+        }
+        return all;
+    }
+
     private static void checkCombinations(PalisadeClient.Builder options) {
         HttpClient client = options.httpClient;
         if (client != null || options.sslContext != null) {

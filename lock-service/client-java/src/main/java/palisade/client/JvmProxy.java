@@ -80,7 +80,7 @@ final class JvmProxy {
         try {
             if (canConnect(CONNECT_TIMEOUT)) {
                 isNeeded = false;
-            } else if (!isNeeded && health.passes(new Route(node, proxy, null))) {
+            } else if (!isNeeded && health.passes(new Route(node, proxy))) {
                 // The node may have started only just now.
                 isNeeded = !canConnect(SECOND_CONNECT_TIMEOUT);
             }
@@ -96,7 +96,7 @@ final class JvmProxy {
 
     private boolean canConnect(int limit) throws InterruptedException {
         try {
-            List<InetAddress> all = names.resolve(node.host, limit).all();
+            List<InetAddress> all = names.resolve(node.host, limit);
             return all.stream().anyMatch(address -> canConnect(address, Math.max(limit / all.size(), 100)));
         } catch (IOException unknownHost) {
             return false;

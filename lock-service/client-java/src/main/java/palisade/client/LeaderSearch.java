@@ -64,7 +64,7 @@ final class LeaderSearch {
     private void ask(Node node) {
         try {
             if (!cluster.isClosed) {
-                noteCheck(node, cluster.transport.askForLeader(node, INTERVAL));
+                noteCheck(node, cluster.transport.send(node, Transport.HEALTH_CHECK, INTERVAL).leader());
             }
         } catch (IOException | InterruptedException | OutOfMemoryError ignored) {
             // Calls find out for themselves which nodes work.

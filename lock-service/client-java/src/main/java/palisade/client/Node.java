@@ -25,7 +25,7 @@ final class Node {
     final boolean isTls;
     /** Whether the host is an IP address. */
     final boolean isAddress;
-    /** Whether the JDK's HTTP client accepts the host. It refuses {@code my_node}, and with TLS a dot at the end. */
+    /** Whether the JDK's HTTP client and proxy settings accept the host. They refuse {@code my_node}, and with TLS a dot at the end. */
     final boolean hasStandardName;
     /** Whether a proxy must not be used, because it would see an access token that is meant to stay on this machine. */
     final boolean isDirectOnly;

@@ -27,19 +27,13 @@ import javax.net.ssl.SSLContext;
  * }
  * }</pre>
  *
- * <p>Each client has its own {@code HttpClient}, with connections and daemon threads. It closes the {@code HttpClient}
- * in {@link #close}, or after 30 s without a request or lock, and creates another one when needed. If a node stops answering,
- * the client replaces the {@code HttpClient}, because its idle connections may be dead. It does so at most once a
- * second, and less often in a long outage.
- *
- * <p>When DNS fails, the {@code Host} header has the name's last address, so a gateway cannot route by it. That also
- * happens if a name's first address is unreachable, or the name has an underscore. A proxy's address is not remembered.
+ * <p>A request runs in the caller's thread, on one of the client's own connections. An interrupt resets that connection.
+ * The client closes idle connections in {@link #close}, after 30 s, and when a request to their node fails.
  *
  * <p>While it has locks, the client keeps about ten threads, and one for each {@code onLost} listener, up to 16. So it renews its
  * locks and reports losses even if the process can start no more threads.
  *
- * <p>Each request in flight uses a platform thread, even if the caller is a virtual thread. The {@code System.Logger}
- * named {@code palisade.client} logs warnings about lost locks and background errors.
+ * <p>The {@code System.Logger} named {@code palisade.client} logs warnings about lost locks and background errors.
  */
 public class PalisadeClient implements AutoCloseable {
     final Cluster cluster;
@@ -232,9 +226,6 @@ public class PalisadeClient implements AutoCloseable {
          * <p>Such a node must pass a health check through the JVM's proxy ({@code -Dhttp.proxyHost},
          * {@code ProxySelector}). This can delay the first call by a little over a second, and the choice stays until a
          * request fails. With {@code http} endpoints, a proxy sees the access token.
-         *
-         * <p>For {@code https} through a proxy with a password, set {@code -Djdk.http.auth.tunneling.disabledSchemes=}.
-         * Otherwise Java does not send the password, and the proxy answers 407.
          */
         public Builder proxy(String url) {
             proxy = url;
@@ -264,6 +255,9 @@ public class PalisadeClient implements AutoCloseable {
          * redirects. {@link PalisadeClient#close} does not close it. The client cannot replace it if its idle
          * connections are dead, so set {@code -Djdk.httpclient.keepalive.timeout} below your firewall's idle timeout.
          * Give it an executor whose threads are already started, or renewals fail when the process is at its limit of threads.
+         *
+         * <p>It needs more CPU than the default, and a platform thread for each request. It also cannot reset the connection
+         * of an abandoned request, which can therefore arrive minutes late.
          */
         public Builder httpClient(HttpClient client) {
             httpClient = client;

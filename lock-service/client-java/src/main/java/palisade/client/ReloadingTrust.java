@@ -18,8 +18,8 @@ import javax.net.ssl.X509ExtendedTrustManager;
 /**
  * Trusts the CAs in a file, and reads the file again if they reject a certificate.
  *
- * <p>Checking the host name is the job of the provider's trust manager, which finds the name in the {@link SSLEngine}.
- * So every check passes the engine on.
+ * <p>Checking the host name is the job of the provider's trust manager, which finds the name in the socket or engine.
+ * So every check passes that on.
  */
 final class ReloadingTrust extends X509ExtendedTrustManager {
     private static final System.Logger LOG = System.getLogger("palisade.client");
@@ -60,6 +60,16 @@ final class ReloadingTrust extends X509ExtendedTrustManager {
         }
     }
 
+    @Override
+    public void checkServerTrusted(X509Certificate[] chain, String type, Socket socket) throws CertificateException {
+        try {
+            current.checkServerTrusted(chain, type, socket);
+        } catch (CertificateException rejected) {
+            reload();
+            current.checkServerTrusted(chain, type, socket);
+        }
+    }
+
     /** Reads the file again, unless it is a pipe. If the file is unusable, the previous CAs stay. */
     private synchronized void reload() {
         try {
@@ -79,15 +89,10 @@ final class ReloadingTrust extends X509ExtendedTrustManager {
         return current.getAcceptedIssuers();
     }
 
-    // The HTTP client uses only engines, and is no server.
+    // The client is no server, and accepts no check that lacks the host name.
 
     @Override
     public void checkServerTrusted(X509Certificate[] chain, String type) throws CertificateException {
-        throw unsupported();
-    }
-
-    @Override
-    public void checkServerTrusted(X509Certificate[] chain, String type, Socket socket) throws CertificateException {
         throw unsupported();
     }
 

@@ -2,7 +2,6 @@ package palisade.client;
 
 import static palisade.client.BootClock.now;
 
-import java.io.IOException;
 import java.util.List;
 import java.util.Objects;
 import java.util.Set;
@@ -39,7 +38,6 @@ final class RenewalLoop {
         try {
             if (!isRunning) {
                 cluster.threads.reserve();
-                cluster.transport.reserve(cluster.nodes);
                 Cluster.daemon("palisade-leases").newThread(this::run).start();
                 isRunning = true;
             }
@@ -47,9 +45,9 @@ final class RenewalLoop {
                 cluster.threads.reserveListeners(listening.size() + 1);
                 listening.add(lease);
             }
-        } catch (OutOfMemoryError | IOException error) {
+        } catch (OutOfMemoryError error) {
             if (!isRunning) {
-                endReserve();
+                cluster.threads.endReserve();
             }
             throw UnavailableException.because(
                     lease.names() + ": cannot start the threads that a held lock needs (" + error.getMessage() + ")", false);
@@ -68,14 +66,9 @@ final class RenewalLoop {
         neededAt = isBusy ? now() : neededAt;
         isRunning = isBusy || !cluster.isClosed && now() < neededAt + MAX_IDLE_TIME;
         if (!isRunning) {
-            endReserve();
+            cluster.threads.endReserve();
         }
         return isRunning;
-    }
-
-    private void endReserve() {
-        cluster.threads.endReserve();
-        cluster.transport.endReserve();
     }
 
     private void run() {

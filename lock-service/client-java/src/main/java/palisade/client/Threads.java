@@ -6,7 +6,9 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
+import java.util.concurrent.Future;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
@@ -33,15 +35,14 @@ final class Threads {
     private final List<ThreadPoolExecutor> spares = new ArrayList<>();
     private final ThreadPoolExecutor spareListeners = pool("palisade-spare-listener", 1, ALL);
     private final AtomicInteger unfinishedListeners = new AtomicInteger();
-    private final ThreadPoolExecutor log = spare("palisade-log", 1, MAX_QUEUED_WARNINGS);
+    private final ThreadPoolExecutor log = spare("palisade-log", MAX_QUEUED_WARNINGS);
+    private final ScheduledThreadPoolExecutor timer = timer();
 
-    final Executor renewals = either(onDemand, spare("palisade-spare-renewal", 1, ALL));
-    /** Has two spare threads, because the HTTP client can block one of them in a DNS lookup. */
-    final Executor http = either(onDemand, spare("palisade-spare-http", 2, ALL));
-    final Executor lookups = either(onDemand, spare("palisade-spare-dns", 1, ALL));
-    final Executor healthChecks = either(onDemand, spare("palisade-spare-health", 1, ALL));
+    final Executor renewals = either(onDemand, spare("palisade-spare-renewal", ALL));
+    final Executor lookups = either(onDemand, spare("palisade-spare-dns", ALL));
+    final Executor healthChecks = either(onDemand, spare("palisade-spare-health", ALL));
     final Executor releases =
-            either(pool("palisade-release", Cluster.MAX_PARALLEL_REQUESTS, ALL), spare("palisade-spare-release", 1, ALL));
+            either(pool("palisade-release", Cluster.MAX_PARALLEL_REQUESTS, ALL), spare("palisade-spare-release", ALL));
     private final Executor listeners = either(onDemand, spareListeners);
     final Executor observers = either(onDemand, log);
     final Executor warnings = task -> log.execute(guarded(task));
@@ -54,9 +55,26 @@ final class Threads {
         return pool;
     }
 
-    private ThreadPoolExecutor spare(String name, int threads, int maxQueued) {
-        spares.add(pool(name, threads, maxQueued));
+    private ThreadPoolExecutor spare(String name, int maxQueued) {
+        spares.add(pool(name, 1, maxQueued));
         return spares.getLast();
+    }
+
+    private ScheduledThreadPoolExecutor timer() {
+        var pool = new ScheduledThreadPoolExecutor(1, Cluster.daemon("palisade-timer"));
+        pool.setRemoveOnCancelPolicy(true);
+        pool.setKeepAliveTime(1, TimeUnit.SECONDS);
+        pool.allowCoreThreadTimeOut(true);
+        spares.add(pool);
+        return pool;
+    }
+
+    /**
+     * Runs a task after this many milliseconds. It must not block, because one thread runs them all. Throws
+     * {@code OutOfMemoryError} at the limit of threads, unless the spare threads exist.
+     */
+    Future<?> after(long delay, Runnable task) {
+        return timer.schedule(guarded(task), delay, TimeUnit.MILLISECONDS);
     }
 
     private static Executor either(Executor usual, Executor spare) {

@@ -4,6 +4,7 @@ import java.io.IOException;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.Set;
+import java.util.concurrent.Future;
 import java.util.concurrent.ThreadLocalRandom;
 
 /**
@@ -23,8 +24,8 @@ public final class Watch implements AutoCloseable {
     private Credentials.Rejections rejections = new Credentials.Rejections();
     private String after;
     private Node node;
-    /** The route of a new connection, until the first read from it has ended. Otherwise null. */
-    private Routes.Route route;
+    /** Whether the first read from the connection has not ended yet. */
+    private boolean isNew;
     private volatile EventStream connection;
     private volatile boolean isClosed;
     private int failures;
@@ -63,6 +64,9 @@ public final class Watch implements AutoCloseable {
                     disconnect();
                     throw new InterruptedException();
                 }
+            } catch (InterruptedException error) {
+                disconnect();
+                throw error;
             }
             Map<String, Object> data = Exchange.readBody(message.getOrDefault("data", ""));
             boolean isProblem = data.containsKey("code");
@@ -92,31 +96,42 @@ public final class Watch implements AutoCloseable {
 
     private void open(String token) throws IOException, InterruptedException {
         node = cluster.chooseNode(Set.of());
-        route = cluster.transport.routes.to(node, Call.ATTEMPT_TIMEOUT).get(0);
         String path = "/v1/events?" + query + (after == null ? "" : "&after=" + PalisadeClient.encoded(after));
         Map<String, String> headers = token == null ? Map.of() : Map.of("authorization", "Bearer " + token);
-        connection = cluster.transport.open(route, path, headers);
+        connection = cluster.transport.open(node, path, headers);
+        isNew = true;
     }
 
     /** After the first read from a new connection, records whether its route has led to the node. */
     private void recordRoute(boolean isFromNode) {
         EventStream current = connection;
-        if (route != null && current != null) {
-            cluster.transport.recordFirstRead(route, current, isFromNode);
-            cluster.leader.noteCall(node, current.leader(), false);
+        if (isNew && current != null) {
+            if (!isFromNode) {
+                current.source.distrustAddress();
+                cluster.transport.routes.checkProxy(node);
+            }
+            cluster.leader.noteCall(node, current.source.leader(), false);
         }
-        route = null;
+        isNew = false;
     }
 
-    /** Reads a server-sent event, or an error reply, which is one line of JSON. */
-    private void read(Map<String, String> message) throws IOException {
+    private void read(Map<String, String> message) throws IOException, InterruptedException {
         EventStream current = connection;
         if (isClosed || current == null) {
             return;
         }
         // The first heartbeat comes at once. On a busy machine it takes longer, so each failure adds time.
-        long limit = route == null ? MAX_SILENCE_MS : (2 + failures) * Call.ATTEMPT_TIMEOUT;
-        for (String line = current.readLine(limit); line != null; line = current.readLine(limit)) {
+        Future<?> deadline = cluster.threads.after(isNew ? (2 + failures) * Call.ATTEMPT_TIMEOUT : MAX_SILENCE_MS, current::close);
+        try {
+            readEvent(current, message);
+        } finally {
+            deadline.cancel(false);
+        }
+    }
+
+    /** Reads a server-sent event, or an error reply, which is one line of JSON. */
+    private static void readEvent(EventStream stream, Map<String, String> message) throws IOException, InterruptedException {
+        for (String line = stream.readLine(); line != null; line = stream.readLine()) {
             int colon = line.indexOf(':');
             if (line.startsWith("{")) {
                 message.put("data", line);
