@@ -79,12 +79,13 @@ class Nodes:
         self.requests: list[tuple[int, str, Request]] = []
         self.traces: list[tuple[str, str | None]] = []
         self.authorizations: list[str | None] = []
+        self.timeouts_ms: list[int] = []
         self.connections = 0
         self._tls = tls
         self.urls = [self._serve(test, node, answer) for node in range(count)]
 
     def _serve(self, test: unittest.TestCase, node: int, answer: Callable[[int, str, Request], Any]) -> str:
-        requests, traces, authorizations = self.requests, self.traces, self.authorizations
+        requests, traces, authorizations, timeouts = self.requests, self.traces, self.authorizations, self.timeouts_ms
 
         class Handler(BaseHTTPRequestHandler):
             protocol_version = "HTTP/1.1"
@@ -101,6 +102,7 @@ class Nodes:
                 requests.append((node, self.path, body))
                 traces.append((self.path, self.headers["traceparent"]))
                 authorizations.append(self.headers["authorization"])
+                timeouts.append(int(self.headers["palisade-timeout-ms"]))
                 reply = answer(node, self.path, body)
                 if reply is None:
                     self.close_connection = True
