@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-import http.client
 import json
 import logging
 import os
@@ -29,7 +28,7 @@ import httpx
 
 import palisade
 from cluster import PATIENCE, eventually
-from palisade import _call, _delivery
+from palisade import _call, _delivery, _exchange, _pool
 from test_retries import GRANT, LEASE, STILL_WAITING, Nodes, complete
 
 VIEW = json.dumps({"lock": "a", "holders": [], "position": "1.0"}).encode()
@@ -248,7 +247,7 @@ class Both:
 
         used, queued, client = set(), set(), self.client(RawServer(self, answer).url)
         locks = [client.lock("a", ttl=600) for _ in range(3)]
-        with mock.patch(f"{self.module}.LONGEST_IDLE_BEFORE_WAIT", longest_idle):
+        with mock.patch.object(_pool, "LONGEST_IDLE_BEFORE_WAIT", longest_idle):
             with mock.patch.object(_call, "ATTEMPT", PATIENCE):
                 self.call(*(step for lock in locks for step in (lock.acquire, lock.release)))
         return len(used)
@@ -329,7 +328,7 @@ class Both:
 
 
 class Threads(Both, unittest.TestCase):
-    client_type, module = palisade.Client, "palisade._connections"
+    client_type = palisade.Client
 
     def resetting_transport(self):
         return httpx.HTTPTransport(socket_options=RESET_AT_CLOSE)
@@ -346,12 +345,12 @@ class Threads(Both, unittest.TestCase):
         return Recording()
 
     def test_request_runs_in_the_thread_of_its_caller(self):
-        def begin(answer):
+        def note_thread(exchange, data):
             threads.add(threading.get_ident())
-            return read_head(answer)
+            feed(exchange, data)
 
-        threads, read_head = set(), http.client.HTTPResponse.begin
-        with mock.patch.object(http.client.HTTPResponse, "begin", begin):
+        threads, feed = set(), _exchange.Exchange.feed
+        with mock.patch.object(_exchange.Exchange, "feed", note_thread):
             self.holders(RawServer(self, lambda *_: response(VIEW)).url)
         self.assertEqual(threads, {threading.get_ident()})
 
@@ -362,11 +361,11 @@ class Threads(Both, unittest.TestCase):
             own.get(url)
         self.assertEqual({record.thread for record in logs.records}, {threading.get_ident()})
 
-    def test_client_imports_no_http_library_of_others(self):
+    def test_client_does_not_import_httpx(self):
         url = RawServer(self, lambda *_: response(VIEW)).url
         program = f"import palisade, sys; palisade.Client({url!r}, timeout=60).holders('a'); print(*sys.modules)"
         modules = subprocess.check_output([sys.executable, "-c", program], text=True).split()
-        self.assertEqual({"palisade", "httpx", "aiohttp"} & set(modules), {"palisade"})
+        self.assertEqual({"palisade", "httpx"} & set(modules), {"palisade"})
 
     def test_https_works_if_gevent_patches_after_the_client_was_created(self):
         self.assertEqual(run_program("gevent_after_fork.py", self.serve_https(), folder), "[]\n")
@@ -401,7 +400,7 @@ class Threads(Both, unittest.TestCase):
 
 
 class Tasks(Both, unittest.TestCase):
-    client_type, module = palisade.AsyncClient, "palisade._aiohttp"
+    client_type = palisade.AsyncClient
 
     def resetting_transport(self):
         return httpx.AsyncHTTPTransport(socket_options=RESET_AT_CLOSE)
@@ -443,7 +442,7 @@ class Tasks(Both, unittest.TestCase):
 
     def test_exit_of_a_child_leaves_the_connections_of_its_parent_alone(self):
         server = RawServer(self, lambda *_: response(VIEW))
-        self.assertEqual(run_program("fork_with_aiohttp.py", server.url), "")
+        self.assertEqual(run_program("fork_with_asyncio.py", server.url), "")
         self.assertEqual((len(server.opened), len(server.heads)), (1, 2))
 
     def test_client_works_in_many_loops_and_ends_silently(self):

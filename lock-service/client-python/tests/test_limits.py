@@ -149,7 +149,7 @@ class ThreadLimit(unittest.TestCase):
         with client.lock(self.id(), ttl=600) as lock, no_more_threads():
             name = client._cluster.nodes.names._names["localhost"]
             eventually("no lookup runs", lambda: not name.is_pending())
-            name.addresses = real("127.0.0.2", 0, type=socket.SOCK_STREAM)
+            name.addresses = ["127.0.0.2"]
             renew(lock)
 
 

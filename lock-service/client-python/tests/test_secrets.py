@@ -169,7 +169,7 @@ class Secrets(unittest.TestCase):
 
     def test_report_of_an_interruption_in_any_function(self) -> None:
         def interrupt_new_function(frame: Any, event: str, _: object) -> None:
-            is_in_request = frame.f_globals["__name__"].startswith(("palisade.", "http.client", "json"))
+            is_in_request = frame.f_globals["__name__"].startswith(("palisade.", "json"))
             if is_in_request and event == "call" and frame.f_code not in seen:
                 seen.add(frame.f_code)
                 raise SoftLimit
@@ -187,7 +187,9 @@ class Secrets(unittest.TestCase):
         while count < len(seen):
             count = len(seen)
             self.assert_clean(crash_report(use), "")
-        self.assertLessEqual({"putheader", "record_grant", "_end_requests"}, {code.co_name for code in seen})
+        self.assertLessEqual(
+            {"_encode_head", "on_headers_complete", "record_grant", "_end_requests"}, {code.co_name for code in seen}
+        )
 
     def test_reports_of_wrong_settings(self) -> None:
         for create in (

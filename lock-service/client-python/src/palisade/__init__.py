@@ -30,7 +30,7 @@ Rare cases:
 
 To understand the source, read `_client.py` first, then `_lock.py`. Decisions need no IO, and are shared by threads and
 asyncio: `_acquisition.py`, `_lease.py` and `_renewal.py` for locks, and `_call.py` and `_delivery.py` for requests.
-`_threads.py` sends the requests with `http.client`, and `_tasks.py` with aiohttp. `_keeper.py` renews the locks.
+`_threads.py` sends the requests of threads, and `_tasks.py` those of asyncio. `_keeper.py` renews the locks.
 """
 
 from ._client import AsyncClient, Client, Holder

@@ -148,7 +148,8 @@ class Acquisition:
         except Unavailable as error:
             self._begin_again(error)
         else:
-            self.is_done = True
+            # The request refers to this object, so both would otherwise wait for the garbage collector.
+            self.is_done, self._request = True, None
 
     def _may_get_new_token(self, error: Refused) -> bool:
         """While an access token is being replaced, the nodes may reject it for a while.

@@ -111,7 +111,7 @@ def check_names(name: object, others: tuple[object, ...], one_of: Iterable[str] 
     """Returns the locks that a call of `lock` names."""
     if one_of is None:
         for each in (name, *others):
-            if not isinstance(each.get("name") if isinstance(each, Mapping) else each, str):
+            if not (isinstance(each, str) or (isinstance(each, Mapping) and isinstance(each.get("name"), str))):
                 raise TypeError(f"{each!r} is not a lock name; write lock('a', 'b', ttl=15)")
         return [name, *others]
     if name is not None or others:
@@ -137,7 +137,7 @@ def check_metadata(metadata: Mapping[str, str] | None) -> dict[str, str]:
 
 
 def seconds(name: str, value: Any, may_be_infinite: bool = False) -> float:
-    if value is True or not isinstance(value, (numbers.Real, decimal.Decimal)):
+    if value is True or not isinstance(value, (float, int, numbers.Real, decimal.Decimal)):
         raise TypeError(f"{name} must be a number of seconds, not {value!r}")
     if math.isnan(value) or (math.isinf(value) and not may_be_infinite):
         raise ValueError(f"{name} must be a finite number of seconds, not {value!r}")

@@ -49,7 +49,6 @@ from ._request import Json, Request
 from ._route import Route, Tls, check_headers, parse_path_prefix, parse_proxy
 from ._secret import hides_arguments
 from ._settings import Credentials, Endpoint, choose_schemes, parse_endpoints
-from ._tasks import import_sessions
 from ._watch import AsyncEvents, Events, Stream
 
 if TYPE_CHECKING:
@@ -143,8 +142,6 @@ class BaseClient[L: BaseLock]:
             for name, value in {"proxy": proxy, "ca": ca, "certificate": certificate, "key": key}.items():
                 if value:
                     raise ValueError(f"{name} has no effect together with transport: set it on the transport")
-        elif isinstance(self, AsyncClient):
-            import_sessions()  # Import it now, so that the first request does not block the loop.
         pem, saved = None, list[Endpoint]()
         if urls is None:
             urls, token, ca, pem, saved = find_cluster(token, ca)
@@ -659,7 +656,8 @@ class AsyncClient(BaseClient[AsyncLock]):
         for pause in pauses_until_finished():
             await asyncio.sleep(pause)
         self._cluster.nodes.closed_at = now()
-        await self._cluster.tasks().close()
+        self._cluster.tasks().close()
+        await asyncio.sleep(0)  # The loop closes the sockets in its next step.
         self._cluster.local.background.close()
 
 

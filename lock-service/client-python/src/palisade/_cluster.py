@@ -59,9 +59,9 @@ class Cluster:
         """Makes the calls of the running loop."""
         loop, background = asyncio.get_running_loop(), self.local.background
         found = self._tasks.get(loop)
-        if found is None:
+        # A forked child may go on with its parent's loop, but not with its connections.
+        if found is None or found.background is not background:
             # Forget the loops that are closed, because a program can call `asyncio.run` many times.
             self._tasks = {other: tasks for other, tasks in list(self._tasks.items()) if not other.is_closed()}
             found = self._tasks[loop] = Tasks(self.nodes, self._own_async, background)
-        found.background = background  # A forked child may go on with its parent's loop.
         return found

@@ -1,4 +1,4 @@
-"""Sends requests with `http.client`, in the caller's thread.
+"""Sends requests on blocking sockets, in the caller's thread.
 
 A request takes one connection for itself, and gives it back only after a complete answer. So no connection is used
 again after an exception from a signal handler has interrupted it.
@@ -6,74 +6,71 @@ again after an exception from a signal handler has interrupted it.
 
 from __future__ import annotations
 
-import contextlib
-import http.client
+import re
 import socket
 import ssl
 import weakref
-import zlib
-from collections import deque
+from collections.abc import Iterator
 
 from ._background import now
-from ._call import PARALLEL_REQUESTS
-from ._delivery import Delivery, Response, Target, describe_error, no_answer, stream_response
+from ._delivery import TIMED_OUT, Delivery, Response, Target, describe_error, no_answer, stream_response
 from ._event_body import EventBody
-from ._exchange import Exchange, raise_if_interrupted
-from ._nodes import Address, Node
-from ._route import LONGEST_IDLE, LONGEST_IDLE_BEFORE_WAIT
+from ._exchange import (
+    LONGEST_OVERTIME,
+    READ_SIZE,
+    Exchange,
+    Reading,
+    Tunnel,
+    encode_request,
+    encode_tunnel_request,
+    not_sent,
+)
+from ._nodes import NoAnswer
+from ._pool import Pool
+from ._secret import find_signal_handler, frames_of
 from ._sockets import open_socket
 
-ERRORS = (OSError, http.client.HTTPException, zlib.error, UnicodeError)
-# How many idle connections to keep for each node: one for each turn, including the urgent ones.
-MAX_IDLE = 2 * PARALLEL_REQUESTS
-# Connections, each with its `_generation` and the time of its last use.
-Idle = deque[tuple[socket.socket, tuple[int, bytes], float]]
+SOCKET_TIMEOUT = re.compile(r"(The (read|write|handshake) operation )?timed out")
 
 # Not a `WeakSet`: its callbacks can run in any thread, and swallow the exceptions of signal handlers.
 _all: list[weakref.ref[Connections]] = []
 
 
 class Connections:
-    """The idle connections to all nodes. Each change is a single atomic operation, so threads need no mutex."""
-
     def __init__(self) -> None:
-        self._idle: dict[tuple[Node, Address], Idle] = {}
+        self._pool = Pool(_is_silent)
+        self.close = self._pool.close
         _all[:] = [*(each for each in _all if each() is not None), weakref.ref(self)]
 
     def send(self, delivery: Delivery, target: Target) -> Response:
-        pools, generation, connection = self._idle, _generation(delivery), None
-        idle = pools.setdefault((delivery.node, target.address), deque())
+        connection, give_back = self._pool.take(delivery, target)
         try:
-            connection = _take(idle, delivery) or _connect(delivery, target)
-            path, headers, proxy = delivery.path, delivery.headers, delivery.route.proxy
-            if proxy and delivery.scheme == "http":
-                path, headers = f"http://{delivery.authority(target)}{path}", {**headers, **proxy.login}
-            exchange = Exchange(connection, delivery, delivery.method, path, headers)
-            delivery.record_headers(exchange.response.headers.get)
+            connection = connection or _connect(delivery, target)
+            connection.settimeout(delivery.limit)
+            try:
+                connection.sendall(encode_request(delivery, target))
+            except (ConnectionError, ssl.SSLError) as error:
+                _raise_if_interrupted(error)  # Otherwise read on, because the other side may have said why it closed.
+            exchange = Exchange(delivery)
+            while not exchange.is_done:
+                exchange.feed(_receive(connection, exchange))
             if delivery.is_stream:
-                return stream_response(EventBody(delivery, exchange.read_events(), connection))
-            response = delivery.parse(exchange.response.status, exchange.read_body(delivery.body_limit))
+                return stream_response(EventBody(delivery, _read_events(connection, exchange), connection))
+            response = exchange.response()
         except BaseException as error:
             if connection is not None:
                 connection.close()
-            if not isinstance(error, ERRORS):
+            if not isinstance(error, (OSError, UnicodeError, NoAnswer)):
                 raise
-            raise_if_interrupted(error)
-            raise (no_answer(describe_error(error)) if connection else delivery.not_connected(error)) from None
-        is_reusable = response.is_own and "connection" not in headers and not exchange.response.will_close
-        if is_reusable and pools is self._idle and len(idle) < MAX_IDLE:
-            idle.append((connection, generation, now()))
+            _raise_if_interrupted(error)
+            if connection is None:
+                raise not_sent(delivery, error) from None
+            raise (error if isinstance(error, NoAnswer) else no_answer(describe_error(error))) from None
+        if response.is_own and exchange.is_reusable:
+            give_back(connection)
         else:
             connection.close()
         return response
-
-    def close(self) -> None:
-        """Closes the idle connections, and the others as soon as their requests have ended."""
-        pools, self._idle = self._idle, {}
-        for idle in list(pools.values()):
-            with contextlib.suppress(IndexError):
-                while True:
-                    idle.pop()[0].close()
 
 
 def close_idle_connections() -> None:
@@ -83,47 +80,58 @@ def close_idle_connections() -> None:
             connections.close()
 
 
-def _generation(delivery: Delivery) -> tuple[int, bytes]:
-    """No connection is reused after its node has failed, or after the CAs that it was verified with have changed."""
-    return delivery.node.generation, delivery.route.tls.authorities
-
-
-def _take(idle: Idle, delivery: Delivery) -> socket.socket | None:
-    """Returns the connection that was used last, unless it is useless."""
-    with contextlib.suppress(IndexError):
-        while True:
-            connection, generation, since = entry = idle.pop()
-            if delivery.is_long and now() - since >= LONGEST_IDLE_BEFORE_WAIT:
-                idle.append(entry)  # Quick requests can still use it.
-                break
-            if generation == _generation(delivery) and now() - since < LONGEST_IDLE and _is_silent(connection):
-                return connection
-            connection.close()
-    return None
-
-
 def _is_silent(connection: socket.socket) -> bool:
-    """Whether the other side has neither closed an idle connection, nor sent anything."""
     try:
         connection.settimeout(0)
         connection.recv(1)
     except BlockingIOError, ssl.SSLWantReadError:
         return True
     except OSError as error:
-        raise_if_interrupted(error)
+        _raise_if_interrupted(error)
     return False
 
 
 def _connect(delivery: Delivery, target: Target) -> socket.socket:
     proxy, name, (ip, port) = delivery.route.proxy, delivery.node.endpoint.host, target.address
-    connection = open_socket((ip, proxy.port if proxy else port), target.connect)
+    connection = open_socket(lambda: socket.create_connection((ip, proxy.port if proxy else port), target.connect))
     if delivery.scheme == "http":
         return connection
     with connection:  # `wrap_socket` takes the connection over, so this closes it only after a failure.
         if proxy:
-            node = delivery.authority(target)
-            with Exchange(connection, delivery, "CONNECT", node, {"host": node, **proxy.login}).response as response:
-                if response.status >= 300:
-                    raise delivery.refused_by_proxy(f"{response.status} {response.reason}")
+            connection.sendall(encode_tunnel_request(delivery, target, proxy.login))
+            tunnel = Tunnel(delivery, delivery.limit)
+            while not tunnel.is_done:
+                tunnel.feed(_receive(connection, tunnel))
             connection.settimeout(target.connect)
         return delivery.route.tls.context().wrap_socket(connection, server_hostname=name)
+
+
+def _receive(connection: socket.socket, reading: Reading) -> bytes:
+    while (left := reading.until - now()) > -LONGEST_OVERTIME:
+        connection.settimeout(max(min(left, reading.interval), 0.001))
+        try:
+            return connection.recv(READ_SIZE)
+        except TimeoutError as error:
+            _raise_if_interrupted(error)
+            if left <= reading.interval:
+                break
+        reading.check()
+    raise no_answer(TIMED_OUT)
+
+
+def _read_events(connection: socket.socket, exchange: Exchange) -> Iterator[bytes]:
+    with connection:
+        while (piece := exchange.next_events()) != b"":
+            if piece is None:
+                exchange.feed(_receive(connection, exchange))
+            else:
+                yield piece
+
+
+def _raise_if_interrupted(error: BaseException) -> None:
+    """Raises the error again if it comes from a signal handler or another greenlet, and only looks like a socket's."""
+    frames = frames_of(error)
+    # gevent throws exceptions into a greenlet where it has switched away. It does the same with a socket's timeout.
+    is_thrown = any("_greenlet_primitives" in frame.f_code.co_filename for frame in frames)
+    if (is_thrown and not SOCKET_TIMEOUT.fullmatch(str(error))) or find_signal_handler(frames) is not None:
+        raise error

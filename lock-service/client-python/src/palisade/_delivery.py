@@ -1,4 +1,4 @@
-"""One HTTP request to one node: what to send, and what its response or its error means. It needs no HTTP library."""
+"""One HTTP request to one node: what to send, and what its response or its error means."""
 
 from __future__ import annotations
 
@@ -32,8 +32,11 @@ LEADER_HEADER = "palisade-leader"
 PROXY_LOGIN = "the proxy returned 407: it requires a valid user and password; set proxy=http://USER:PASSWORD@HOST:PORT"
 TIMED_OUT = "timed out"
 CLOSED = "the connection was closed"
+TOO_LONG = "the response is too long"
 NOT_HTTP = "the response is not HTTP; perhaps the node serves https"
 FOREIGN = "the reply belongs to another request"
+
+_encode_json = json.JSONEncoder(separators=(",", ":")).encode
 
 
 class Response(NamedTuple):
@@ -54,19 +57,20 @@ class Target(NamedTuple):
 class Delivery:
     """`limit` is how long the node may take to answer, after the request has been sent."""
 
+    # Lets the next request of a burst begin. It may be called more than once.
+    end_turn: Callable[[], object] | None = None
+
     def __init__(self, nodes: Nodes, node: Node, request: Request, headers: dict[str, str], limit: float) -> None:
         self.node, self.request, self.route, self.limit = node, request, nodes.route, limit
         self.is_long, self.began = request.is_long, now()
         self.may_wait = request.may_wait_until is not None
         # How often to call `check`.
         self.check_interval = QUEUED_AFTER if self.may_wait else CHECK_INTERVAL
-        # Lets the next request of a burst begin. It may be called more than once.
-        self.end_turn: Callable[[], object] = lambda: None
         self._authorities = self.route.tls.authorities
         self.method = "GET" if request.body is None else "POST"
         self.scheme = "https" if node.endpoint.is_https else "http"
         self.path = self.route.path_prefix + request.path
-        self.content = None if request.body is None else json.dumps(request.body).encode()
+        self.content = None if request.body is None else _encode_json(request.body).encode()
         self.headers = {
             "user-agent": "palisade-python",
             **self.route.headers,
@@ -85,11 +89,11 @@ class Delivery:
         # Whether the response is the stream of events that the request asks for.
         self.is_stream = False
         self._connect, self.body_limit = min(limit, LONGEST_CONNECT), min(limit, LONGEST_BODY)
-        host = self.route.proxy.host if self.route.proxy else node.endpoint.host
+        self._host = self.route.proxy.host if self.route.proxy else node.endpoint.host
         # The program's own transport resolves names itself.
         self._lookup: Lookup | None = None
         if self.route.transport is None:
-            self._lookup = nodes.names.look_up(host, self._connect, all(it.failure for it in nodes.all))
+            self._lookup = nodes.names.look_up(self._host, self._connect, nodes.has_all_failed)
 
     def pause(self) -> float:
         """Returns how long to wait for DNS before asking again, or 0 if `targets` can be called."""
@@ -98,10 +102,12 @@ class Delivery:
     def targets(self) -> list[Target]:
         """Returns the addresses to try, one after the other. They share the time for connecting."""
         try:
-            hosts = self._lookup.addresses() if self._lookup else [self.node.endpoint.host]
+            hosts = self._lookup.addresses() if self._lookup else [self._host]
         except LookupError as error:
             raise self.not_connected(error) from None
         last = self.node.address
+        if last and hosts == [last[0]]:
+            return [Target(last, max(self._connect, 0.001))]
         addresses = [(host, port) for port in (last[1:] if last else self.node.endpoint.ports) for host in hosts]
         addresses.sort(key=lambda address: address != last)
         return [Target(address, max(self._connect / len(addresses), 0.001)) for address in addresses]
@@ -115,7 +121,8 @@ class Delivery:
         seems_queued = self.may_wait and now() - self.began >= QUEUED_AFTER
         if seems_queued:
             self.request.seems_queued = True
-            self.end_turn()
+            if self.end_turn is not None:
+                self.end_turn()
         if self.is_long or seems_queued:
             self.node.waited_at = now()
             if self.node.hung_at > self.began:
@@ -155,7 +162,7 @@ class Delivery:
         return NotConnected(f"cannot connect{through} ({reason or describe_error(error)})", maybe_arrived)
 
     def refused_by_proxy(self, status: str) -> NotConnected:
-        """`status` is the code and the text with which the proxy has answered CONNECT."""
+        """`status` begins with the code with which the proxy has answered CONNECT."""
         maybe_arrived = self.route.transport is not None
         if status.startswith("407"):
             return NotConnected(PROXY_LOGIN, maybe_arrived, is_permanent=True)
@@ -175,7 +182,7 @@ def no_answer(reason: str) -> NoAnswer:
 def append_piece(body: bytearray, piece: bytes) -> None:
     body += piece
     if len(body) > MAX_ANSWER:
-        raise no_answer("the response is too long")
+        raise no_answer(TOO_LONG)
 
 
 def wait_for_result[T](

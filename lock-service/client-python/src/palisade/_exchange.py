@@ -1,142 +1,189 @@
-"""One request on a blocking connection. `http.client` writes and parses HTTP, and this module adds the deadlines."""
+"""One HTTP request and its response, without any IO, for threads and asyncio alike. httptools parses the response."""
 
 from __future__ import annotations
 
-import http.client
-import io
-import re
-import socket
-import ssl
 import zlib
-from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, cast
+from collections.abc import Callable
 
-from ._background import CHECK_INTERVAL, now
-from ._delivery import CLOSED, MAX_ANSWER, MAX_SILENCE, NOT_HTTP, TIMED_OUT, Delivery, append_piece, no_answer
-from ._secret import find_signal_handler, frames_of
+import httptools
+
+from ._background import now
+from ._delivery import (
+    CLOSED,
+    MAX_ANSWER,
+    MAX_SILENCE,
+    NOT_HTTP,
+    TOO_LONG,
+    Delivery,
+    Response,
+    Target,
+    no_answer,
+)
+from ._nodes import NotConnected
 
 # For how long after its time limit a request still reads what has already arrived. If other threads compute, this
 # thread waits for the interpreter at each step, which is not the node's fault.
 LONGEST_OVERTIME = 2.0
-SOCKET_TIMEOUT = re.compile(r"(The (read|write|handshake) operation )?timed out")
-Headers = dict[str, str]
+# How many bytes may arrive before the next piece of a body, such as headers.
+MAX_HEAD = 1 << 20
+READ_SIZE = 1 << 16
 
 
-class Exchange:
-    """Sends a request, and reads the head of its `response`."""
+# Callers must not keep the results of these two in a variable, because a dump of a waiting thread would show secrets.
 
-    def __init__(self, connection: socket.socket, delivery: Delivery, method: str, path: str, headers: Headers) -> None:
-        request = _Request(delivery.node.endpoint.host, delivery.node.endpoint.ports[0])
-        # No variable keeps the encoded secrets, because a dump of a waiting thread would show it.
-        request.request(
-            method,
-            path,
-            delivery.content if method == "POST" else None,
-            {name: value.encode() for name, value in headers.items()},
-        )
-        connection.settimeout(delivery.limit)
+
+def encode_request(delivery: Delivery, target: Target) -> bytes:
+    """The head and the body together, so that they go out in one packet."""
+    path, headers, proxy = delivery.path, delivery.headers, delivery.route.proxy
+    if proxy and delivery.scheme == "http":
+        path, headers = f"http://{delivery.authority(target)}{path}", {**headers, **proxy.login}
+    if delivery.content is None:
+        return _encode_head(delivery.method, path, headers)
+    headers = {**headers, "content-length": str(len(delivery.content))}
+    return _encode_head(delivery.method, path, headers) + delivery.content
+
+
+def encode_tunnel_request(delivery: Delivery, target: Target, login: dict[str, str]) -> bytes:
+    node = delivery.authority(target)
+    return _encode_head("CONNECT", node, {"host": node, **login})
+
+
+def _encode_head(method: str, path: str, headers: dict[str, str]) -> bytes:
+    """The settings and arguments that get here have been checked, and contain no line ends."""
+    return "\r\n".join([f"{method} {path} HTTP/1.1", *map(": ".join, headers.items()), "\r\n"]).encode()
+
+
+class _Parser:
+    """Reads one final response, and skips interim ones. httptools calls the members whose names begin with `on_`."""
+
+    def __init__(self) -> None:
+        # 0 until the head is complete.
+        self.status = 0
+        self.headers: dict[bytes, bytes] = {}
+        self.is_complete = self.is_reusable = False
+        self.pieces: list[bytes] = []
+        self._fields: dict[bytes, bytes] = {}
+        self._head_bytes = 0
+        self.on_header, self.on_body = self._fields.__setitem__, self.pieces.append
+        self._parser = httptools.HttpResponseParser(self)
+        # RFC 9112 lets a client accept a bare LF. Some servers pad the size of a chunk.
+        self._parser.set_dangerous_leniencies(lenient_optional_cr_before_lf=True, lenient_spaces_after_chunk_size=True)
+
+    def feed(self, data: bytes) -> None:
+        """Takes the next bytes of the connection, which are empty at its end. Take the `pieces` after each call."""
+        if not data:
+            # Only a body without a length ends with its connection.
+            if not self.status or b"content-length" in self.headers or b"transfer-encoding" in self.headers:
+                raise no_answer(CLOSED)
+            self.is_complete = True
+            return
+        interruption = None
         try:
-            connection.sendall(request.data)
-        except (ConnectionError, ssl.SSLError) as error:
-            raise_if_interrupted(error)  # Otherwise read on, because the other side may have said why it has closed.
-        request.sock = self._reader = _Reader(connection, now() + delivery.limit, delivery.check)
-        self._reader.interval = delivery.check_interval
+            self._parser.feed_data(data)
+        except httptools.HttpParserCallbackError as error:
+            # httptools wraps what a signal handler raises during a callback.
+            interruption = error.__context__ or error
+        except httptools.HttpParserError, httptools.HttpParserUpgrade:
+            interruption = no_answer(NOT_HTTP)
+        if interruption is not None:
+            raise interruption
+        self._head_bytes = 0 if self.pieces else self._head_bytes + len(data)
+        if self._head_bytes > MAX_HEAD:
+            raise no_answer(TOO_LONG)
+        if self.is_complete:
+            del self._parser  # It refers to this object, so both would wait for the garbage collector.
+
+    def header(self, name: str) -> str | None:
+        value = self.headers.get(name.encode())
+        return None if value is None else value.strip().decode("latin-1")
+
+    def on_message_begin(self) -> None:
+        if self.status:
+            raise no_answer("the connection has delivered a second response")
+        self._fields.clear()
+
+    def on_headers_complete(self) -> None:
+        if (status := self._parser.get_status_code()) >= 200:
+            self.status, self.headers = status, {name.lower(): value for name, value in self._fields.items()}
+
+    def on_message_complete(self) -> None:
+        if self.status:
+            self.is_complete, self.is_reusable = True, self._parser.should_keep_alive()
+
+
+class Reading:
+    """Until `is_done`, pass the bytes of the connection to `feed`, and empty bytes at its end.
+
+    Wait for them only `until` that time, and call `check` after each `interval` without any.
+    """
+
+    def __init__(self, delivery: Delivery, seconds: float) -> None:
+        self._delivery, self._parser = delivery, _Parser()
+        self.until, self.interval = now() + seconds, delivery.check_interval
+        self.check: Callable[[], object] = delivery.check
+        self.is_done = False
+
+    def feed(self, data: bytes) -> None:
+        raise NotImplementedError
+
+
+class Tunnel(Reading):
+    """The response of a proxy to CONNECT. What follows its head is already the node's."""
+
+    def feed(self, data: bytes) -> None:
+        self._parser.feed(data)
+        if self._parser.status >= 300:
+            raise self._delivery.refused_by_proxy(str(self._parser.status))
+        self.is_done = bool(self._parser.status)
+
+
+class Exchange(Reading):
+    """The response of a node. For a stream of events, it is done after the head. `next_events` then continues."""
+
+    def __init__(self, delivery: Delivery) -> None:
+        super().__init__(delivery, delivery.limit)
+        self._body = bytearray()
+        self._unpacker: zlib._Decompress | None = None
+
+    def feed(self, data: bytes) -> None:
+        parser, delivery = self._parser, self._delivery
+        had_head = parser.status
+        parser.feed(data)
+        if parser.status and not had_head:
+            delivery.record_headers(parser.header)
+            # Some gateways compress although the request has not asked for it.
+            if (parser.header("content-encoding") or "").lower() in ("gzip", "deflate"):
+                self._unpacker = zlib.decompressobj(zlib.MAX_WBITS | 32)
+            self.until = now() + delivery.body_limit
+        if parser.pieces:
+            self._add_to_body(b"".join(parser.pieces))
+            parser.pieces.clear()
+        self.is_done = parser.is_complete or delivery.is_stream
+
+    def response(self) -> Response:
+        return self._delivery.parse(self._parser.status, self._body)
+
+    @property
+    def is_reusable(self) -> bool:
+        return self._parser.is_reusable and "connection" not in self._delivery.headers
+
+    def next_events(self) -> bytes | None:
+        """Returns the next piece of a stream, empty bytes at its end, or None if more must be fed first."""
+        if not (self._body or self._parser.is_complete):
+            self.until, self.check = now() + MAX_SILENCE, lambda: None
+            return None
+        piece, self._body = bytes(self._body), bytearray()
+        return piece
+
+    def _add_to_body(self, piece: bytes) -> None:
         try:
-            self.response = response = request.getresponse()
-            while response.status < 200:  # Of the interim responses, `begin` skips only 100.
-                response.headers = cast(Any, None)
-                response.begin()
-        except http.client.HTTPException as error:
-            raise no_answer(CLOSED if isinstance(error, http.client.RemoteDisconnected) else NOT_HTTP) from None
-        # HTTP allows spaces after a header's value, but `http.client` then overlooks the chunks.
-        if response.length is None and self._header("transfer-encoding") == "chunked":
-            response.chunked, response.chunk_left = True, None
-            response.will_close = "close" in self._header("connection")
-
-    def _header(self, name: str) -> str:
-        return self.response.headers.get(name, "").strip().lower()
-
-    def read_body(self, seconds: float) -> bytearray:
-        self._reader.until, body = now() + seconds, bytearray()
-        with self.response:
-            for piece in self._read_pieces():
-                append_piece(body, piece)
-        return body
-
-    def read_events(self) -> Iterator[bytes]:
-        self._reader.until, self._reader.check = now() + MAX_SILENCE, lambda: None
-        with self._reader.connection, self.response:
-            for piece in self._read_pieces():
-                yield piece
-                self._reader.until = now() + MAX_SILENCE
-
-    def _read_pieces(self) -> Iterator[bytes]:
-        # Some gateways compress although the request has not allowed it.
-        is_packed = self._header("content-encoding") in ("gzip", "deflate")
-        packed = zlib.decompressobj(zlib.MAX_WBITS | 32) if is_packed else None
-        while piece := self.response.read1(1 << 16):
-            yield packed.decompress(piece, MAX_ANSWER + 1) if packed else piece
-        if self.response.length:
-            raise no_answer(CLOSED)
+            self._body += self._unpacker.decompress(piece, MAX_ANSWER + 1) if self._unpacker else piece
+        except zlib.error as error:
+            raise no_answer(str(error)) from None
+        if len(self._body) > MAX_ANSWER:
+            raise no_answer(TOO_LONG)
 
 
-def _real_connection_class() -> type:
-    """While this module is imported, a library such as vcrpy may have replaced the class with its stub."""
-    classes = (http.client.HTTPConnection, *object.__subclasses__())
-    real = (it for it in classes if isinstance(it, type) and it.__name__ == "HTTPConnection")
-    return next((it for it in real if it.__module__ == "http.client"), http.client.HTTPConnection)
-
-
-if TYPE_CHECKING:
-    _Connection = http.client.HTTPConnection
-else:
-    _Connection = _real_connection_class()
-
-
-class _Request(_Connection):
-    """Collects the head and the body, so that they go out in one packet."""
-
-    data = b""
-
-    def send(self, data: Any) -> None:
-        self.data += data
-
-    def close(self) -> None:
-        """The connection belongs to the caller, who still reads the body."""
-
-
-class _Reader(io.RawIOBase):
-    """Reads until a deadline, and calls `check` regularly. The timeout of a socket limits only each single read."""
-
-    def __init__(self, connection: socket.socket, until: float, check: Callable[[], object]) -> None:
-        self.connection, self.until, self.check, self.interval = connection, until, check, CHECK_INTERVAL
-
-    def makefile(self, _mode: str) -> io.BufferedReader[_Reader]:
-        """This is all that an `HTTPResponse` needs of a socket."""
-        return io.BufferedReader(self)
-
-    def readable(self) -> bool:
-        return True
-
-    def readinto(self, buffer: Any) -> int:
-        while (left := self.until - now()) > -LONGEST_OVERTIME:
-            self.check()
-            self.connection.settimeout(max(min(left, self.interval), 0.001))
-            try:
-                return self.connection.recv_into(buffer)
-            except TimeoutError as error:
-                raise_if_interrupted(error)
-                if left <= self.interval:
-                    break
-        raise no_answer(TIMED_OUT)
-
-
-def raise_if_interrupted(error: BaseException) -> None:
-    """Raises the error again if it comes from a signal handler or another greenlet, and only looks like a socket's."""
-    if isinstance(error, http.client.IncompleteRead) and error.__context__:  # It stands for any `ValueError`.
-        error = error.__context__
-    frames = frames_of(error)
-    # gevent throws exceptions into a greenlet where it has switched away. It does the same with a socket's timeout.
-    is_thrown = any("_greenlet_primitives" in frame.f_code.co_filename for frame in frames)
-    if (is_thrown and not SOCKET_TIMEOUT.fullmatch(str(error))) or find_signal_handler(frames) is not None:
-        raise error
+def not_sent(delivery: Delivery, error: Exception) -> NotConnected:
+    """The failure of a request that has got no connection, or no tunnel."""
+    return error if isinstance(error, NotConnected) else delivery.not_connected(error)

@@ -6,6 +6,7 @@ import _thread
 import math
 import os
 import socket
+from collections.abc import Callable
 from typing import Any
 
 from ._background import now
@@ -22,15 +23,16 @@ class HostNames:
     def __init__(self, hosts: list[str]) -> None:
         self._names = {host: _Name(host) for host in hosts}
 
-    def look_up(self, host: str, limit: float, has_all_failed: bool) -> Lookup:
-        """Begins to resolve a name, for a caller that waits at most `limit` seconds.
+    def look_up(self, host: str, limit: float, has_all_failed: Callable[[], bool]) -> Lookup | None:
+        """Begins to resolve a name, for a caller that waits at most `limit` seconds. An IP address needs no lookup.
 
         has_all_failed: whether no node works at its last address.
         """
         # Look up the other hosts too. The client may first need them when DNS has already failed.
         for each, name in self._names.items():
-            name.begin_lookup_if_due(is_needed=each == host and (has_all_failed or not name.addresses))
-        return Lookup(self._names[host], limit)
+            if not name.is_ip_address:
+                name.begin_lookup_if_due(is_needed=each == host and (has_all_failed() or not name.addresses))
+        return None if self._names[host].is_ip_address else Lookup(self._names[host], limit)
 
 
 class Lookup:
@@ -50,7 +52,7 @@ class Lookup:
         """Returns the newest IP addresses, or raises `LookupError`."""
         if not self._name.addresses:
             raise LookupError(self._name.failure or f"no address within {self._limit:.1f} s")
-        return [f"{ip}%{rest[1]}" if rest[1:] and rest[1] else ip for *_, (ip, _, *rest) in self._name.addresses]
+        return self._name.addresses
 
 
 class _Name:
@@ -59,18 +61,18 @@ class _Name:
     def __init__(self, host: str) -> None:
         self._host = host
         # The result of the last lookup that succeeded, and the error of the last one that failed.
-        self.addresses: list[Any] = []
+        self.addresses: list[str] = []
         self.failure = ""
         # How many lookups have finished.
         self.finished = 0
         self.began_at = self._ended_at = -math.inf
         self._process, self._running = os.getpid(), _thread.allocate_lock()
         try:
-            self.addresses = socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
+            self.addresses = _ips(socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST))
         except OSError, UnicodeError:
-            self._is_ip_address = False
+            self.is_ip_address = False
         else:
-            self._is_ip_address = True
+            self.is_ip_address = True
 
     def is_pending(self) -> bool:
         return self._ended_at < self.began_at
@@ -78,7 +80,7 @@ class _Name:
     def begin_lookup_if_due(self, is_needed: bool) -> None:
         if self._process != os.getpid():  # A forked child does not have the thread of its parent's lookup.
             self.began_at, self._running, self._process = -math.inf, _thread.allocate_lock(), os.getpid()
-        if self._is_ip_address or self._running.locked() or now() < self.began_at + LOOKUP_INTERVAL:
+        if self._running.locked() or now() < self.began_at + LOOKUP_INTERVAL:
             return
         self.began_at = now()
         try:
@@ -94,7 +96,7 @@ class _Name:
         if not self._running.acquire(blocking=False):
             return  # Two callers have started a thread at the same moment.
         try:
-            self.addresses = socket.getaddrinfo(self._host, 0, type=socket.SOCK_STREAM)
+            self.addresses = _ips(socket.getaddrinfo(self._host, 0, type=socket.SOCK_STREAM))
         except OSError as error:
             self.failure = str(error)
         except UnicodeError:
@@ -103,3 +105,7 @@ class _Name:
             self._ended_at = now()
             self.finished += 1
             self._running.release()
+
+
+def _ips(found: list[Any]) -> list[str]:
+    return [f"{ip}%{rest[1]}" if rest[1:] and rest[1] else ip for *_, (ip, _, *rest) in found]

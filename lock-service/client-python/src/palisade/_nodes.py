@@ -129,6 +129,9 @@ class Nodes:
             node.begin_delivery()
         return node
 
+    def has_all_failed(self) -> bool:
+        return all(node.failure for node in self.all)
+
     def has_closed(self, since: float) -> bool:
         """Whether `close` ends the retries of a call that began at `since`. It has no effect on later outages."""
         return self.closed_at > max(since, self.outage_since)

@@ -31,6 +31,7 @@ from ._delivery import (
 from ._event_body import EventBody
 from ._nodes import NoAnswer
 from ._sockets import shut_down
+from ._trace import continue_trace
 
 # httpcore logs each step of a request. In the client's threads, a log handler that is stuck would stop the renewals.
 for _part in ("connection", "http11", "http2", "proxy", "socks"):
@@ -93,7 +94,8 @@ class _Exchange:
 
     def _send(self) -> Response:
         delivery, request = self._delivery, _build_request(self._delivery, self._target, trace=self._note_step)
-        response, body = self._transport.handle_request(request), bytearray()
+        with continue_trace(delivery.headers.get("traceparent")):
+            response, body = self._transport.handle_request(request), bytearray()
         stream = response.extensions.get("network_stream")
         self._connection = connection = stream.get_extra_info("socket") if stream else None
         try:
@@ -138,7 +140,8 @@ class OwnAsyncTransport:
 
     async def send_in_task(self, delivery: Delivery, target: Target) -> Response:
         try:
-            response = await self._transport.handle_async_request(_build_request(delivery, target))
+            with continue_trace(delivery.headers.get("traceparent")):
+                response = await self._transport.handle_async_request(_build_request(delivery, target))
             pieces, body = _read_pieces(delivery, response), bytearray()
             try:
                 delivery.record_headers(response.headers.get)

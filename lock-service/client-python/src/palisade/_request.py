@@ -83,14 +83,13 @@ class Request:
     # Set by the call of a release: until when it goes on at least, unless it is interrupted.
     busy_until: float = 0.0
 
+    def __post_init__(self) -> None:
+        self.is_stream = self.path.startswith("/v1/events")
+
     def fix_wait(self) -> None:
         """Sets `wait_ms` at the first delivery, which may have waited long for its turn. Retries must not change it."""
         if self.may_wait_until is not None and self.body is not None and "wait_ms" not in self.body:
             self.body["wait_ms"] = math.ceil(min(max(self.may_wait_until - now(), 0.001), LONGEST_WAIT) * 1000)
-
-    @property
-    def is_stream(self) -> bool:
-        return self.path.startswith("/v1/events")
 
     @property
     def is_long(self) -> bool:
@@ -128,8 +127,9 @@ def is_answer_to(request: Request, reply: Json) -> bool:
     ids = {"lease": secret, "lease_id": secret and lease_id(secret), "request_id": asked.get("request_id")}
     if route in ("/v1/update", "/v1/finish"):
         ids["token"] = asked["token"]
-    if any(reply.get(name) not in (None, own) for name, own in ids.items()):
-        return False
+    for name, own in ids.items():
+        if reply.get(name) not in (None, own):
+            return False
     if reply.get("granted") is False:
         return route in GRANTING
     if "code" in reply:
@@ -176,4 +176,4 @@ def _is_result_of(secret: str, result: object) -> bool:
 
 
 def _has_fields(route: str, reply: Json) -> bool:
-    return all(reply.get(name) is not None for name in FIELDS[route])
+    return None not in map(reply.get, FIELDS[route])

@@ -20,8 +20,6 @@ from ._background import warn
 from ._secret import Secret, find_signal_handler, frames_of
 from ._settings import PADDING, load_client_certificate, tls_context
 
-# How long an idle connection is kept. If it has died in silence, a long request would notice that only at its end.
-LONGEST_IDLE, LONGEST_IDLE_BEFORE_WAIT = 60.0, 1.0
 OWN_HEADERS = ("host", "content-length", "content-type", "transfer-encoding", "connection", "palisade-timeout-ms")
 
 

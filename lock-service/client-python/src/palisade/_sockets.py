@@ -11,7 +11,7 @@ import os
 import socket
 import struct
 import sys
-from typing import Any
+from collections.abc import Callable
 
 NO_LINGER = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
 
@@ -20,15 +20,15 @@ _identities: dict[int, tuple[int, int]] = {}
 _forks = 0
 
 
-def open_socket(address: tuple[str, int], seconds: float) -> socket.socket:
-    """Connects a blocking socket that ends with a reset."""
-    forks, connected = _forks, socket.create_connection(address, seconds)
-    reset_at_close(connected)
-    if _forks != forks:  # Only once, so that a program that forks all the time still connects.
-        connected.close()
-        reset_at_close(connected := socket.create_connection(address, seconds))
-    connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    return connected
+def open_socket(create: Callable[[], socket.socket]) -> socket.socket:
+    """Lets a new TCP socket end with a reset, also if the process is killed or has forked children."""
+    forks, opened = _forks, _reset_at_close(create())
+    # A child may have a copy of which it does not know. Only once, so that a program that forks all the time connects.
+    if _forks != forks:
+        opened.close()
+        opened = _reset_at_close(create())
+    opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return opened
 
 
 def shut_down(connected: socket.socket | None) -> None:
@@ -38,16 +38,11 @@ def shut_down(connected: socket.socket | None) -> None:
             socket.socket.shutdown(connected, socket.SHUT_RDWR)  # The method of `SSLSocket` would turn encryption off.
 
 
-def reset_at_close(connected: Any) -> None:
-    """Lets a socket of any library end with a reset, also if the process is killed or has forked children."""
-    connected.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, NO_LINGER)
-    if identity := _identify(connected.fileno()):
-        _identities[connected.fileno()] = identity
-
-
-def count_forks() -> int:
-    """If this changes before a new connection has got to `reset_at_close`, a child may keep the connection open."""
-    return _forks
+def _reset_at_close(opened: socket.socket) -> socket.socket:
+    opened.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, NO_LINGER)
+    if identity := _identify(opened.fileno()):
+        _identities[opened.fileno()] = identity
+    return opened
 
 
 def _identify(descriptor: int) -> tuple[int, int] | None:

@@ -12,15 +12,14 @@ from typing import TYPE_CHECKING, Any
 
 from ._background import CHECK_INTERVAL, now
 from ._call import PARALLEL_REQUESTS, Call
-from ._delivery import LONGEST_CONNECT, TIMED_OUT, Delivery, Response, Target, no_answer
+from ._delivery import TIMED_OUT, Delivery, Response, Target, no_answer
+from ._loop_connections import LoopConnections
 from ._nodes import NoAnswer, Nodes, NotConnected
 from ._request import Json, Request
 from ._secret import clear_inner_frames
 from ._threads import Threads
-from ._trace import continue_trace
 
 if TYPE_CHECKING:
-    from ._aiohttp import Sessions
     from ._own_transport import OwnAsyncTransport
 
 
@@ -28,13 +27,10 @@ class Tasks:
     def __init__(self, nodes: Nodes, own: OwnAsyncTransport | None, background: Threads) -> None:
         self._nodes, self.background = nodes, background
         self._turns, self._urgent_turns = Turns(), Turns()
-        self._sessions = None
-        if own is None:
-            self._sessions = import_sessions()()
-            self._send_once = self._sessions.send
-        else:
+        self._connections = LoopConnections()
+        self._send_once = self._connections.send if own is None else functools.partial(_send_on_own, own)
+        if own is not None:
             own.add_loop(asyncio.get_running_loop())
-            self._send_once = own.send_in_task
 
     async def call(self, request: Request) -> Json:
         """Sends the request, with retries, and returns the answer."""
@@ -65,38 +61,35 @@ class Tasks:
             finally:
                 end_turn()
 
-    async def close(self) -> None:
-        if self._sessions is not None:
-            await self._sessions.close()
+    def close(self) -> None:
+        self._connections.close()
 
     async def _send(self, delivery: Delivery) -> Response:
         while pause := delivery.pause():
             await asyncio.sleep(pause)
         failures = []
-        with continue_trace(delivery.headers.get("traceparent")):
-            for target in delivery.targets():
-                try:
-                    response = await self._send_in_time(delivery, target)
-                except NotConnected as failure:
-                    failures.append(failure)
-                else:
-                    delivery.node.address = target.address
-                    return response
+        for target in delivery.targets():
+            try:
+                response = await self._send_once(delivery, target)
+            except NotConnected as failure:
+                failures.append(failure)
+            else:
+                delivery.node.address = target.address
+                return response
         raise max(failures, key=lambda each: each.is_permanent)
 
-    async def _send_in_time(self, delivery: Delivery, target: Target) -> Response:
-        if self._sessions is not None and not (delivery.is_long or delivery.may_wait):
-            return await self._send_once(delivery, target)  # aiohttp limits the time.
-        sending = start_task(self._send_once(delivery, target))
-        seconds = LONGEST_CONNECT + delivery.limit
-        try:
-            return await wait_for_task(sending, seconds, delivery.check, delivery.check_interval)
-        except Exception, asyncio.CancelledError:
-            if sending.cancel():  # Its connection must end before the next request begins.
-                await asyncio.wait({sending}, timeout=CHECK_INTERVAL)
-            raise
-        finally:
-            sending.cancel()
+
+async def _send_on_own(own: OwnAsyncTransport, delivery: Delivery, target: Target) -> Response:
+    """The program's own transport may ignore time limits, so the request runs in a task of its own."""
+    sending, seconds = start_task(own.send_in_task(delivery, target)), target.connect + delivery.limit
+    try:
+        return await wait_for_task(sending, seconds, delivery.check, delivery.check_interval)
+    except Exception, asyncio.CancelledError:
+        if sending.cancel():  # Its connection must end before the next request begins.
+            await asyncio.wait({sending}, timeout=CHECK_INTERVAL)
+        raise
+    finally:
+        sending.cancel()
 
 
 class Turns:
@@ -159,10 +152,3 @@ def start_task[T](work: Coroutine[Any, Any, T]) -> asyncio.Future[T]:
     task = asyncio.ensure_future(work)
     task.add_done_callback(lambda done: done.cancelled() or done.exception())
     return task
-
-
-def import_sessions() -> type[Sessions]:
-    """Imports aiohttp, which takes long, and which programs without an `AsyncClient` do not need."""
-    from ._aiohttp import Sessions
-
-    return Sessions

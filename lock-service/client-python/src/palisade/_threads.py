@@ -17,7 +17,6 @@ from ._delivery import PROBE, Delivery, Response, Target
 from ._nodes import NoAnswer, Node, Nodes, NotConnected
 from ._request import Json, Request
 from ._secret import clear_inner_frames
-from ._trace import continue_trace
 
 # How long a fork waits for a node to say whether it leads.
 SEARCH_PATIENCE = 0.1
@@ -73,15 +72,14 @@ class Threads:
         while pause := delivery.pause():
             time.sleep(pause)
         failures = []
-        with continue_trace(delivery.headers.get("traceparent")):
-            for target in delivery.targets():
-                try:
-                    response = self._http.send(delivery, target)
-                except NotConnected as failure:
-                    failures.append(failure)
-                else:
-                    delivery.node.address = target.address
-                    return response
+        for target in delivery.targets():
+            try:
+                response = self._http.send(delivery, target)
+            except NotConnected as failure:
+                failures.append(failure)
+            else:
+                delivery.node.address = target.address
+                return response
         raise max(failures, key=lambda each: each.is_permanent)
 
     def follow_leader(self, delivery: Delivery) -> None:
@@ -138,8 +136,10 @@ class Turns:
         return turn
 
     def _take_spare(self) -> Turn | None:
-        with contextlib.suppress(IndexError):
+        try:
             return self._free.pop()
+        except IndexError:
+            pass
         for index, old in enumerate(self._all):
             if old() is None:
                 new = weakref.ref(turn := Turn())

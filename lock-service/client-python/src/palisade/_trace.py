@@ -28,8 +28,7 @@ def traceparent_of(span: Any) -> str | None:
 def continue_trace(traceparent: str | None) -> contextlib.AbstractContextManager[object]:
     """Makes `traceparent` the current span in a `with` block.
 
-    The instrumentations of httpx and aiohttp replace the header with that of their own span, which is a child of the
-    current span.
+    The instrumentation of httpx replaces the header with that of its own span, which is a child of the current span.
     """
     trace = _module("opentelemetry.trace")
     if not (trace and traceparent and TRACE_PARENT.fullmatch(traceparent)):

@@ -8,7 +8,6 @@ import time
 
 import httpx
 from opentelemetry import trace
-from opentelemetry.instrumentation.aiohttp_client import AioHttpClientInstrumentor
 from opentelemetry.instrumentation.httpx import HTTPXClientInstrumentor
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
@@ -20,13 +19,12 @@ exporter, provider = InMemorySpanExporter(), TracerProvider()
 provider.add_span_processor(SimpleSpanProcessor(exporter))
 trace.set_tracer_provider(provider)
 HTTPXClientInstrumentor().instrument()
-AioHttpClientInstrumentor().instrument()
 tracer, TTL = trace.get_tracer("shop"), float(os.environ["TTL"])
 client = palisade.Client(timeout=60, transport=httpx.HTTPTransport())
 
 
 async def use_asyncio():
-    async with palisade.AsyncClient(timeout=60).lock("asyncio"):
+    async with palisade.AsyncClient(timeout=60, transport=httpx.AsyncHTTPTransport()).lock("asyncio"):
         pass
 
 
