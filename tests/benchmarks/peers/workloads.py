@@ -31,8 +31,8 @@ COLUMNS = (
     *("interface", "peer", "workload", "cycles a second", "ratio"),
     *("requests", "log entries", "client's CPU, µs", "nodes' CPU, µs"),
 )
-# Before a measurement, the locks are held for this long, so that two holders would overlap.
-CHECK_HOLD_MS, CHECK_MS = 2, 200
+# Before a contended lock is measured, its holds add up to this time, so that too many holders would overlap.
+CHECK_MS = 1_000
 # A JVM compiles its code in the first rounds.
 JVM_WARM_UP_ROUNDS = 6
 
@@ -101,9 +101,10 @@ def compare(systems: Systems, programs: dict[str, Program], workload: Workload, 
     for library, program in programs.items():
         if workload.kind in LIBRARIES[library].kinds:
             systems.fill(LIBRARIES[library].system, workload.held)
-            run_cycles(program, workload, CHECK_MS, CHECK_HOLD_MS)
             for _ in range(JVM_WARM_UP_ROUNDS if is_first and "java" in programs else 1):
                 run_cycles(program, workload, round(systems.seconds * 1000))
+            if len(set(workload.names)) < len(workload.names):
+                run_cycles(program, workload, 0, hold_ms=CHECK_MS * workload.limit // len(workload.names))
             loads[library] = partial(take_sample, systems, library, program, workload)
     samples = alternate(systems.rounds, loads)
     rates = {library: [it.per_second for it in its] for library, its in samples.items()}
