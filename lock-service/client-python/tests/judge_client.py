@@ -155,7 +155,7 @@ class User:
             request = json.loads(line)
             number = request["id"]
             calls = {"open": self.open, "lock": self.take, "check": self.check, "unlock": self.unlock}
-            calls |= {"cancel": self.cancel, "cycles": self.cycles, "tasks": self.tasks}
+            calls |= {"cancel": self.cancel, "tasks": self.tasks}
             calls |= {"take": self.take_many, "give_back": self.give_back}
             calls |= {"set_value": self.set_value, "fence": self.fence, "holders": self.holders}
             calls |= {"count_held": self.count_held, "once": self.once, "close": self.close}
@@ -384,27 +384,6 @@ class User:
         tally, taken, self.taken = Tally(), self.taken, []
         await asyncio.gather(*(tally.count(call(lock.release)) for lock in taken))
         return tally.answer()
-
-    async def cycles(self, request: dict[str, Any]) -> dict[str, int]:
-        """Lets each worker acquire and release its own lock in a loop, and counts the cycles."""
-        until = now() + request["ms"] / 1000
-
-        async def work(worker: int) -> int:
-            count = 0
-            while now() < until:
-                async with self.client.lock(f"cycles/{worker}"):
-                    count += 1
-            return count
-
-        def work_in_thread(worker: int) -> int:
-            count = 0
-            while now() < until:
-                with self.client.lock(f"cycles/{worker}"):
-                    count += 1
-            return count
-
-        workers = (call(work_in_thread if IS_BLOCKING else work, worker) for worker in range(request["workers"]))
-        return {"cycles": sum(await asyncio.gather(*workers))}
 
 
 def plant(bug: str) -> None:

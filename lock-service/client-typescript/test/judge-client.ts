@@ -304,17 +304,6 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     return {};
   },
 
-  /** Each worker acquires and releases its own lock in a loop. Returns the total number of cycles. */
-  async cycles({ workers, ms }) {
-    const until = now() + ms;
-    let cycles = 0;
-    const work = async (worker: number) => {
-      for (; now() < until; cycles += 1) await client?.withLock(`cycles/${worker}`, () => undefined);
-    };
-    await Promise.all(Array.from({ length: workers }, (_, worker) => work(worker)));
-    return { cycles };
-  },
-
   /** Each worker acquires and releases a lock in a loop. With fewer locks than workers, workers compete for a lock. */
   async tasks({ workers, locks, prefix, ms }) {
     if (!client) throw new TypeError("open comes first");
