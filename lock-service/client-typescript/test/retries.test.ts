@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import os from "node:os";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 
 import { Client, LockHeldError, LockLostError, RefusedError, UnavailableError } from "../src/index.js";
 import type { ClientOptions, LockOptions } from "../src/index.js";
@@ -17,6 +18,15 @@ void test("an exceeded quota is both refused and unavailable, and lead keeps try
   const kinds = [UnavailableError, RefusedError, LockHeldError].filter((kind) => error instanceof kind);
   assert.deepEqual([kinds, (error as RefusedError).code], [[UnavailableError, RefusedError], quota.code]);
   assert.equal(await client.lead("a", () => "led"), "led");
+});
+
+void test("the first poll of a wait allows for a slow network", async (t) => {
+  const nodes = await ScriptedNodes.start(t, 1, async ({ path, headers }) => {
+    if (path !== "/v1/acquire" || Number(headers["palisade-timeout-ms"]) > 5000) return [200, GRANT];
+    await sleep(Number(headers["palisade-timeout-ms"]) * 1.25);
+    return [409, { granted: false }];
+  });
+  await (await new Client(nodes.urls, { timeout: 20_000 }).lock("a")).release();
 });
 
 void test("the first use of a lock after a suspension notices the loss", async (t) => {

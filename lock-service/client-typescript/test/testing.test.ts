@@ -46,6 +46,16 @@ function onBoth(name: string, run: (cluster: FakeCluster | RealCluster, client: 
 
 const never = (): never => assert.fail("the work must not run");
 
+onBoth("a wait outlasts the client's request timeout", async (cluster) => {
+  await cluster.hold("long");
+  const options = { timeout: 3000 };
+  const client = cluster instanceof FakeCluster ? cluster.client(options) : node.client(options);
+  const waiting = client.lock("long");
+  await Promise.race([waiting, sleep(options.timeout + 500)]);
+  await cluster.free("long");
+  await (await waiting).release();
+});
+
 onBoth("a run needs a name", async (_, client) => {
   await assert.rejects(client.once("report", "", never), { code: "invalid_request" });
 });
