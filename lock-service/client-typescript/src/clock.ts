@@ -34,10 +34,11 @@ let realTimers: Timers | undefined;
 
 /** Returns the real timer functions. Returns fakes only if they were there before this module was loaded. */
 export function timers(): Timers {
+  if (realTimers) return realTimers;
   const { setTimeout, clearTimeout, setImmediate } = nodeTimers;
   // The fakes of `node:test` have other names, and those of Sinon and Vitest have a `clock`.
   const isReal = [setTimeout, setImmediate].every((each) => each.name.startsWith("set") && !("clock" in each));
-  if (isReal) realTimers ??= { setTimeout, clearTimeout, setImmediate };
+  if (isReal) realTimers = { setTimeout, clearTimeout, setImmediate };
   return realTimers ?? nodeTimers;
 }
 timers();

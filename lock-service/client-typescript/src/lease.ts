@@ -60,7 +60,7 @@ export type EndListener = (time: number, loss: LockLostError | undefined) => voi
 /** The lease of one `Lock` object. It knows how long its locks are safe to use. The client's `Renewer` renews it. */
 export class Lease implements ScheduledLease {
   readonly secret = randomBytes(16).toString("hex");
-  readonly id = leaseId(this.secret);
+  private publicId: string | undefined;
   readonly cluster: Cluster;
   readonly bytes: number;
   renewal: Renewal | undefined;
@@ -119,6 +119,11 @@ export class Lease implements ScheduledLease {
       this.markLost(wasTooLong ? maximum : `no node confirmed a renewal in time${this.failure}`);
     }
     return left;
+  }
+
+  /** Most leases end before anything needs this hash. */
+  get id(): string {
+    return (this.publicId ??= leaseId(this.secret));
   }
 
   /** Whether the locks are released or lost. */

@@ -1,4 +1,4 @@
-import { createHash } from "node:crypto";
+import { hash } from "node:crypto";
 
 import type { Problem } from "./errors.js";
 import type { Json } from "./json.js";
@@ -20,7 +20,7 @@ const FIELDS: Record<string, readonly string[]> = {
 
 /** The public id of a lease. */
 export function leaseId(secret: string): string {
-  return createHash("sha256").update(secret, "hex").digest("hex").slice(0, 32);
+  return hash("sha256", Buffer.from(secret, "hex")).slice(0, 32);
 }
 
 /** The fencing token of each lock in the `locks` of a grant, or in the `holds` of a renewal. */
@@ -78,8 +78,9 @@ export class Question {
   isAnsweredBy(reply: Json): boolean {
     const { route, asked, expected } = this;
     const lease = asked["lease"] as string | undefined;
-    const ids = { lease, lease_id: lease && leaseId(lease), request_id: asked["request_id"] };
-    if (Object.entries(ids).some(([name, own]) => (reply[name] ?? own) !== own)) return false;
+    const isOther = (name: string, own: unknown): boolean => (reply[name] ?? own) !== own;
+    if (isOther("lease", lease) || isOther("request_id", asked["request_id"])) return false;
+    if (isOther("lease_id", lease && leaseId(lease))) return false;
     if (reply["granted"] === false) return route === "/v1/acquire" || route === "/v1/start";
     if (reply["code"] === "token_stale") return (reply["token"] ?? asked["token"]) === asked["token"];
     if ("code" in reply) return true;

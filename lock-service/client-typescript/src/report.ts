@@ -42,10 +42,11 @@ export class Report {
   }
 
   private observe(kind: Observation["kind"], time: number, error?: unknown): void {
+    if (!this.spans && !this.observer) return;
     const duration = Math.max(time - this.began, 0);
     const observation = { kind, locks: [...this.locks], token: this.token, duration, error };
     this.began = time;
     if (kind !== "waiting") void callSafely("OpenTelemetry", () => this.spans?.record(observation));
-    void callSafely("the observer", () => this.observer?.(observation));
+    if (this.observer) void callSafely("the observer", () => this.observer?.(observation));
   }
 }
