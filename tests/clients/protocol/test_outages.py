@@ -186,9 +186,8 @@ def test_outcome_is_unknown_only_if_the_request_was_sent(user: User) -> None:
         eventually("the outcome is unknown", lambda: is_outcome_unknown(user))
 
 
-@pytest.mark.without("rust", "go", "python-sync")
+@pytest.mark.without("rust", "go")
 def test_outcome_is_known_if_a_proxy_opens_no_tunnel(user: User) -> None:
-    """Python's blocking client is as cautious as Rust here."""
     with socket.create_server(("127.0.0.1", 0)) as silent:
         proxy = f"http://127.0.0.1:{silent.getsockname()[1]}"
         assert not is_outcome_unknown(user, endpoints="https://127.0.0.1:1", proxy=proxy)
