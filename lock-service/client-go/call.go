@@ -135,7 +135,8 @@ func (c *Client) call(ctx context.Context, r request) (*reply, error) {
 		}
 		// Some rounds do not use the retry budget. A slow round causes little load. An old connection may just have
 		// been closed. And a proxy may cut hundreds of waits at once, with the next holder among them.
-		isFree := r.isRenewal || r.isRelease || now()-began >= attemptTime || a.wasReused || r.wait > 0 && round == 0
+		mayHaveWaited := r.wait > 0 || r.mayQueue && a.uncertain
+		isFree := r.isRenewal || r.isRelease || now()-began >= attemptTime || a.wasReused || mayHaveWaited && round == 0
 		if !isFree {
 			pause = max(pause, c.budget.take())
 		}

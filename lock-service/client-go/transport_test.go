@@ -163,10 +163,10 @@ func TestLockNeedsNoRetryBudgetAfterALoadBalancerHasCutItsWait(t *testing.T) {
 	var polls atomic.Int64
 	c := patientClient(t, startScript(t, func(got received) (int, string) {
 		switch polls.Add(1) {
-		case 1:
-			return http.StatusConflict, stillWaitingJSON
-		case 2:
+		case 1, 3:
 			return http.StatusBadGateway, "<html>"
+		case 2:
+			return http.StatusConflict, stillWaitingJSON
 		}
 		return http.StatusOK, grantJSON
 	}))
