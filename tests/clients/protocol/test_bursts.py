@@ -9,7 +9,20 @@ import time
 import pytest
 from cluster import eventually
 from scripted_nodes import DROP, HANG, Answer, Json, Request
-from users import ACQUIRE, LONG_TTL_MS, RELEASES, RENEW, TURNS, User, always, at_first, healthy, leases_of, reply
+from users import (
+    ACQUIRE,
+    LOCK_HELD,
+    LONG_TTL_MS,
+    RELEASES,
+    RENEW,
+    TURNS,
+    User,
+    always,
+    at_first,
+    healthy,
+    leases_of,
+    reply,
+)
 
 CANCEL = "/v1/cancel"
 # Shorter than an attempt.
@@ -29,6 +42,8 @@ def test_renewals_releases_and_retries_overtake_a_burst_of_acquires(user: User) 
             burst.append(request.body["lease"])
             time.sleep(SLOW_COMMIT if is_slow else 0)
             return None
+        if not request.body.get("wait_ms"):
+            return LOCK_HELD
         waiters.add(request.body["lease"])
         return HANG
 
@@ -42,7 +57,7 @@ def test_renewals_releases_and_retries_overtake_a_burst_of_acquires(user: User) 
     user.hold()
     user.nodes.script = always(ACQUIRE, respond)
     # If waits kept their turns, these would leave none for the burst.
-    user.program.send("take", id=2, count=TURNS, prefix="held/", ttl_ms=LONG_TTL_MS, timeout_ms=LONG_TTL_MS)
+    user.program.send("take", id=2, count=TURNS, prefix="held/", ttl_ms=LONG_TTL_MS)
     eventually("all wait", lambda: len(waiters) >= TURNS)
     user.program.send("take", id=3, count=count, prefix="free/", ttl_ms=20_000, timeout_ms=0)
 
