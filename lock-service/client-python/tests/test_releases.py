@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import math
 import subprocess
 import sys
 import threading
@@ -77,6 +78,8 @@ class Releases(unittest.TestCase):
             async with self.async_client.lock("a", **options) as lock:
                 work(lock)
 
+        # If the keeper noticed the loss before the work does, it would cancel the work, and wait for the stop time.
+        self.patch(_lease.Lease, "poll", lambda *_: math.inf)
         # The long stop time keeps the client from revoking the lease by itself.
         options: Any = {"ttl": TTL, "maximum_hold": 0.01, "stop_time": 2 * LONG}
         calls: dict[str, Callable[[], object]] = {
