@@ -15,10 +15,10 @@ from users import (
     LONG_TTL_MS,
     RELEASES,
     RENEW,
+    STILL_WAITING,
     TURNS,
     User,
     always,
-    at_first,
     healthy,
     leases_of,
     reply,
@@ -45,11 +45,16 @@ def test_renewals_releases_and_retries_overtake_a_burst_of_acquires(user: User) 
         if not request.body.get("wait_ms"):
             return LOCK_HELD
         waiters.add(request.body["lease"])
-        return HANG
+        if request.timeout_ms > 10_000:
+            return HANG
+        time.sleep(request.timeout_ms / 1000)  # Like a node, it responds to a short first poll when its time is up.
+        return STILL_WAITING
 
-    def drop(request: Request, answer: Json) -> Answer:
-        dropped.append(request.body["lease"])
-        return DROP
+    def drop_one(request: Request, answer: Json) -> Answer | None:
+        if answer["locks"][0]["lock"].startswith("free/") and next(numbers) == 0:
+            dropped.append(request.body["lease"])
+            return DROP
+        return respond(request, answer)
 
     count, is_slow = 14 * TURNS, True
     burst, waiters = list[str](), set[str]()
@@ -63,8 +68,8 @@ def test_renewals_releases_and_retries_overtake_a_burst_of_acquires(user: User) 
 
     # All later acquires have waited in the client for so long that their grants may look old.
     eventually("a lock of the burst is renewed", lambda: leases_at(user, RENEW).intersection(burst))
-    sent, dropped = len(burst), list[str]()
-    user.nodes.script = at_first((ACQUIRE,), drop, respond)
+    sent, dropped, numbers = len(burst), list[str](), itertools.count()
+    user.nodes.script = always(ACQUIRE, drop_one)
     user.program.send("unlock", id=4)
     eventually("the earlier lock is released", lambda: user.nodes.to(*RELEASES))
     eventually("the dropped acquire is retried", lambda: set(dropped).intersection(burst[sent:]))
