@@ -11,7 +11,7 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import NamedTuple
 
-from cluster import PATIENCE, Cluster
+from cluster import PATIENCE, Cluster, get
 from etcd_cluster import EtcdCluster
 from postgres import Servers, query
 from zookeeper import Ensemble
@@ -38,13 +38,14 @@ def read_counters(system: Cluster | EtcdCluster | Ensemble | Servers) -> Counter
     cpu_seconds = cpu_time_with_children([process.pid for process in system.processes])
     match system:
         case Cluster():
-            requests = r'palisade_http_requests_total\S*route="/v1/\S*|palisade_redis_command_seconds_count\S*'
-            return Counters(*read_metrics(system.urls, requests, "raft_last_log_index"), cpu_seconds)
+            requests = r'palisade_(?:http_requests_total\S*route="/v1/(?!history)|redis_command_seconds_count)\S*'
+            # The gauge of the log's length lags behind. A position begins with the index of the last entry.
+            position = get(f"{system.urls[0]}/v1/history?lock=none")["position"]
+            return Counters(sum(read_metric(system.urls, requests)), int(position.split(".")[0]), cpu_seconds)
         case EtcdCluster():
-            counts = read_metrics(
-                system.urls, r"grpc_server_msg_received_total\S*", "etcd_server_proposals_committed_total"
-            )
-            return Counters(*counts, cpu_seconds)
+            messages = sum(read_metric(system.urls, r"grpc_server_msg_received_total\S*"))
+            proposals = max(read_metric(system.urls, "etcd_server_proposals_committed_total"))
+            return Counters(messages, proposals, cpu_seconds)
         case Ensemble():
             nodes = [system.statistics(node) for node in range(len(system.ports))]
             entries = max(int(it["Zxid"], 16) for it in nodes)
@@ -56,14 +57,10 @@ def read_counters(system: Cluster | EtcdCluster | Ensemble | Servers) -> Counter
             )
 
 
-def read_metrics(urls: list[str], requests: str, entries: str) -> tuple[float, float]:
-    """Returns the sum of all nodes' requests, and the highest number of entries. The names are patterns."""
+def read_metric(urls: list[str], pattern: str) -> list[float]:
+    """Returns the values of all matching series on all nodes."""
     text = ""
     for url in urls:
         with urllib.request.urlopen(f"{url}/metrics", timeout=PATIENCE) as metrics:
             text += metrics.read().decode()
-
-    def values(name: str) -> list[float]:
-        return [float(value) for value in re.findall(rf"(?m)^(?:{name}) (\S+)$", text)]
-
-    return sum(values(requests)), max(values(entries))
+    return [float(value) for value in re.findall(rf"(?m)^(?:{pattern}) (\S+)$", text)]
