@@ -332,7 +332,7 @@ pub struct LockRequest {
 }
 
 /// One HTTP request, to any node, by which a client tries to get the response to its acquire.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Delivery {
     pub lease: LeaseId,
     pub request: RequestId,

@@ -154,7 +154,7 @@ pub use outcome::{
 };
 pub use quota::{Quota, QuotaChange, Usage};
 pub use read::{
-    Counts, Fence, HeldSince, HolderView, LeaseSummary, LeaseView, LockSummary, LockView,
+    Counts, Fence, HeldSince, HolderView, InTable, LeaseSummary, LeaseView, LockSummary, LockView,
     ObstacleView, QueuePlace, WaitView, WaiterView,
 };
 pub use recent_changes::{COMMAND_LIFETIME_MS, Moment};

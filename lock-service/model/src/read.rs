@@ -32,6 +32,19 @@ pub struct LockView {
     pub first_waits_for: Option<ObstacleView>,
 }
 
+/// What the lock table says of a [`Delivery`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum InTable {
+    /// It is open, and its request waits.
+    Waiting,
+    /// Its request waits, but is skipped in its queues because its client is away.
+    Skipped,
+    /// It is open, and its request has locks of which the client may not know.
+    Granted,
+    /// No report of it can change anything.
+    Gone,
+}
+
 /// Why a request is still waiting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObstacleView {
@@ -447,12 +460,19 @@ impl LockTable {
         })
     }
 
-    /// Whether the request waits, but is skipped in its queues because its client is away.
-    pub fn is_client_away(&self, id: LeaseId, request: RequestId) -> bool {
-        let lease = self.leases.get(&id);
-        let waiting = lease.and_then(|lease| lease.waiting(&request));
-        let wait = waiting.and_then(|request| self.waits.get(&request.queued_position));
-        wait.is_some_and(|wait| wait.is_client_away())
+    pub fn find_delivery(&self, delivery: Delivery) -> InTable {
+        let Some(lease) = self.leases.get(&delivery.lease) else {
+            return InTable::Gone;
+        };
+        let is_it = |position: Position| position == delivery.position;
+        let waiting = lease.waiting(&delivery.request);
+        match waiting.and_then(|request| self.waits.get(&request.queued_position)) {
+            Some(wait) if wait.is_client_away() => InTable::Skipped,
+            Some(wait) if wait.deliveries.open().any(is_it) => InTable::Waiting,
+            Some(wait) if wait.connections.iter().any(|(it, _)| is_it(it)) => InTable::Waiting,
+            None if lease.deliveries.open().any(is_it) => InTable::Granted,
+            _ => InTable::Gone,
+        }
     }
 
     /// The total length, in bytes, of the names of the locks that the lease holds.

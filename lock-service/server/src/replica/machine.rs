@@ -12,6 +12,7 @@ use raft_core::{EntryContext, MachineError, Priority, SnapshotWriter, StateMachi
 
 use crate::cluster_clock::{token_floor, unix_ms};
 use crate::replica::node_context::NodeContext;
+use crate::replica::reconcile::{AtNode, Due, reconcile};
 use crate::replica::watched_locks::WatchedLocks;
 use crate::telemetry::metrics::EventCounters;
 
@@ -106,10 +107,10 @@ impl StateMachine for LockMachine {
             .notify(&command.operation, &outcome);
         self.context.waiters.notify(&outcome.events);
         if let Operation::ReportDeliveries { deliveries, .. } = &command.operation {
-            // If the lock table believes that a client is away while it still waits on this node, propose its request
-            // again. The client may have an earlier delivery here, or this node was wrongly reported as lost.
+            // The client may still wait here through an earlier delivery, or this node was wrongly reported as lost.
             for delivery in deliveries {
-                if self.table.is_client_away(delivery.lease, delivery.request) {
+                let in_table = self.table.find_delivery(*delivery);
+                if reconcile(AtNode::Open, in_table) == Due::ProposeAgain {
                     let waiters = &self.context.waiters;
                     waiters.propose_again(delivery.lease, delivery.request);
                 }

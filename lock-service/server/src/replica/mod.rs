@@ -7,5 +7,6 @@ pub mod expiry_ticker;
 pub mod machine;
 pub mod model_raise;
 pub mod node_context;
+pub mod reconcile;
 pub mod waiters;
 pub mod watched_locks;

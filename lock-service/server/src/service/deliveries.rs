@@ -1,118 +1,137 @@
 //! Tells the lock table which clients no longer wait on this node, so that their requests do not block a queue.
 //!
-//! A delivery is one HTTP request for locks. When all deliveries of an acquire have ended, the lock table skips this
-//! acquire until the client repeats it. If the lock was granted just as the delivery ended, the client has some time to
-//! repeat the acquire and get the grant.
+//! A delivery is one HTTP request for locks. One that ends without a final response goes on an [`Agenda`], as does one
+//! that a search of the lock table finds. When its time has come, [`reconcile`] decides which report is due.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{StreamExt, stream};
-use lock_model::{Command, Delivery, DeliveryState, LeaseId, LockTable, Operation};
-use parking_lot::Mutex;
-use raft_core::{Retry, RetryAdvice};
-use tokio::sync::Notify;
-use tokio::time::sleep;
+use lock_model::{Command, Delivery, DeliveryState, LockTable, Operation};
+use raft_core::{NodeId, Retry, RetryAdvice};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Service;
+use super::agenda::Agenda;
 use super::heavy::MAX_TURN;
+use crate::replica::reconcile::{AtNode, Due, reconcile};
 use crate::throttle::MAX_WORK_AT_ONCE;
 
 /// How long a client has to repeat its request. After `still_waiting`, a client that takes longer counts as away. After
 /// a grant that did not reach the client, a client that takes longer loses the locks.
-pub(super) const TIME_TO_RETURN: Duration = Duration::from_millis(1_500);
+const TIME_TO_RETURN: Duration = Duration::from_millis(1_500);
 /// How long this node tries to report deliveries. After that, the leases of clients that are away have ended anyway.
-pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time limit of a report's first proposal. A proposal that is lost with its connection has no outcome before its
+const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time limit of a report's first proposal. A proposal that the network drops silently has no outcome before its
 /// limit, and the next reports wait for it. The limit doubles after each timeout, in case the cluster is only slow.
 const FIRST_PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// After an outage, all parts that are in flight can end up in one entry.
 const MAX_PARTS_IN_FLIGHT: usize = 64;
+/// How often all deliveries are visited. A delivery that two searches find with no HTTP request is missing, so this must
+/// be longer than a client has to repeat its request.
+const SEARCH_INTERVAL: Duration = TIME_TO_RETURN.saturating_mul(2);
 
-/// Deliveries that have ended, and that this node has not reported to the lock table yet.
+/// Each agenda's reports wait for its previous ones, so those that can take long have their own.
 #[derive(Default)]
-pub struct EndedDeliveries {
-    ended: Mutex<Vec<Delivery>>,
-    withdrawn: Mutex<Vec<Delivery>>,
-    added: Notify,
-}
-
-impl EndedDeliveries {
-    /// Adds deliveries whose client may repeat its request.
-    pub fn add_ended(&self, deliveries: Vec<Delivery>) {
-        self.ended.lock().extend(deliveries);
-        self.added.notify_one();
-    }
-
-    /// Adds deliveries whose client cannot repeat its request.
-    pub fn add_withdrawn(&self, deliveries: Vec<Delivery>) {
-        self.withdrawn.lock().extend(deliveries);
-        self.added.notify_one();
-    }
+pub(super) struct Agendas {
+    /// For the polls of waiting clients, whose reports are routine.
+    polls: Agenda,
+    /// For leases with many locks.
+    heavy: Agenda,
+    others: Agenda,
 }
 
 impl Service {
-    /// Reports the deliveries that end on this node. Never returns.
-    pub async fn report_ended_deliveries(self: Arc<Self>) {
-        let queues = [&self.ended_deliveries, &self.heavy_ended_deliveries];
-        join_all(queues.map(|queue| self.report_queue(queue))).await;
+    /// Finds the deliveries that are over, and reports them. Never returns.
+    pub async fn report_deliveries(self: Arc<Self>) {
+        let Agendas {
+            polls,
+            heavy,
+            others,
+        } = &self.agendas;
+        let reports = join_all([polls, heavy, others].map(|agenda| self.follow(agenda)));
+        tokio::join!(self.search_deliveries(), reports);
     }
 
-    pub(super) fn ended_deliveries_of(&self, lease: LeaseId) -> &EndedDeliveries {
-        if self.is_lease_heavy(lease) {
-            &self.heavy_ended_deliveries
+    /// Notes a poll that has told its client to retry. It counts as closed when the client has had time for that.
+    pub(super) fn note_poll(&self, delivery: Delivery) {
+        let due = Instant::now() + TIME_TO_RETURN;
+        let agenda = self.agenda_of(delivery, &self.agendas.polls);
+        agenda.add(due, delivery, AtNode::Closed);
+    }
+
+    pub(super) fn note_delivery(&self, due: Instant, delivery: Delivery, at_node: AtNode) {
+        let agenda = self.agenda_of(delivery, &self.agendas.others);
+        agenda.add(due, delivery, at_node);
+    }
+
+    fn agenda_of<'a>(&'a self, delivery: Delivery, usual: &'a Agenda) -> &'a Agenda {
+        if self.is_lease_heavy(delivery.lease) {
+            &self.agendas.heavy
         } else {
-            &self.ended_deliveries
+            usual
         }
     }
 
-    async fn report_queue(self: &Arc<Self>, queue: &EndedDeliveries) {
+    /// Searches the lock table for deliveries whose end nobody will report.
+    async fn search_deliveries(&self) {
+        let mut lost_members = self.node.watch_lost_members();
         loop {
-            queue.added.notified().await;
-            let withdrawn = std::mem::take(&mut *queue.withdrawn.lock());
-            self.report_deliveries(&withdrawn, DeliveryState::Withdrawn)
-                .await;
-            let deliveries = std::mem::take(&mut *queue.ended.lock());
-            self.for_each_part(&deliveries, |part| self.report_ended(part))
-                .await;
+            let lost = lost_members.borrow_and_update().clone();
+            // Copy the table before reading the members. Then a node that has just joined does not look removed.
+            let table = self.table();
+            let members = self.node.membership().members;
+            let (now, leads) = (Instant::now(), self.node.is_leader());
+            for (delivery, node) in table.waiting_deliveries() {
+                let Some(node) = node.map(|node| NodeId(node.0)) else {
+                    continue;
+                };
+                if node == self.node.id() && !self.has_request(delivery) {
+                    self.note_delivery(now + SEARCH_INTERVAL, delivery, AtNode::Missing);
+                } else if leads && (lost.contains(&node) || !members.contains_key(&node)) {
+                    self.note_delivery(now, delivery, AtNode::Unreachable);
+                }
+            }
+            drop(table);
+            let _ = timeout(SEARCH_INTERVAL, lost_members.changed()).await;
         }
     }
 
-    async fn report_ended(self: &Arc<Self>, mut deliveries: Vec<Delivery>) {
-        self.propose_report(deliveries.clone(), DeliveryState::Ended)
-            .await;
-        // The report has ended the deliveries of waiting requests. A delivery that is still open has a grant.
+    fn has_request(&self, delivery: Delivery) -> bool {
+        self.waiters.contains(delivery.lease, delivery.request)
+    }
+
+    async fn follow(&self, agenda: &Agenda) {
+        use DeliveryState::*;
+
+        loop {
+            let due = self.reconcile_all(agenda.take_due().await);
+            let reports = [Withdrawn, Ended, Abandoned, Lost].map(|state| {
+                let with_state = due.iter().filter(|(_, it)| *it == Due::Report(state));
+                self.report(with_state.map(|(delivery, _)| *delivery).collect(), state)
+            });
+            join_all(reports).await;
+        }
+    }
+
+    /// [`Due::ProposeAgain`] needs no action here: the state machine finds it when it applies the report that causes it.
+    fn reconcile_all(&self, items: BTreeSet<(Delivery, AtNode)>) -> Vec<(Delivery, Due)> {
         let table = self.table();
-        deliveries.retain(|delivery| {
-            table
-                .open_deliveries(delivery.lease)
-                .any(|open| open == *delivery)
+        let due = items.into_iter().map(|(delivery, at_node)| {
+            let at_node = match at_node {
+                AtNode::Missing if self.has_request(delivery) => AtNode::Open,
+                other => other,
+            };
+            (delivery, reconcile(at_node, table.find_delivery(delivery)))
         });
-        if !deliveries.is_empty() {
-            tokio::spawn(self.clone().release_later(deliveries));
-        }
-    }
-
-    /// Releases locks that were granted to disconnected clients, unless the clients repeat their requests in time.
-    async fn release_later(self: Arc<Self>, granted: Vec<Delivery>) {
-        sleep(TIME_TO_RETURN).await;
-        self.report_deliveries(&granted, DeliveryState::Abandoned)
-            .await;
-    }
-
-    pub(super) async fn report_deliveries(&self, deliveries: &[Delivery], state: DeliveryState) {
-        self.for_each_part(deliveries, |part| self.propose_report(part, state))
-            .await;
+        due.collect()
     }
 
     /// Begins to report one part in each turn, without waiting for the commits of the earlier parts.
-    async fn for_each_part<F: Future<Output = ()>>(
-        &self,
-        deliveries: &[Delivery],
-        report: impl Fn(Vec<Delivery>) -> F,
-    ) {
+    async fn report(&self, deliveries: Vec<Delivery>, state: DeliveryState) {
         let parts = split_by_work(&self.table(), deliveries);
         let paced = stream::iter(parts)
             .enumerate()
@@ -125,6 +144,16 @@ impl Service {
                 }
                 part
             });
+        let report = async |part: Vec<Delivery>| {
+            self.propose_report(part.clone(), state).await;
+            if state == DeliveryState::Ended {
+                // Counted from the commit, so that an outage does not use up the client's time.
+                let due = Instant::now() + TIME_TO_RETURN;
+                for delivery in part {
+                    self.note_delivery(due, delivery, AtNode::ClosedEarlier);
+                }
+            }
+        };
         paced.for_each_concurrent(MAX_PARTS_IN_FLIGHT, report).await;
     }
 
@@ -132,7 +161,7 @@ impl Service {
         let command = Command::from(Operation::ReportDeliveries { deliveries, state });
         let deadline = Instant::now() + REPORT_TIMEOUT;
         let mut limit = self.node.time_limit(FIRST_PROPOSAL_TIMEOUT);
-        let deadline_in = |limit| deadline.min(Instant::now() + limit);
+        let deadline_in = |limit| deadline.min(Instant::now() + limit).into_std();
         // A retry is safe: a late or repeated report closes only its own deliveries.
         while let Err(error) = self.node.propose(&command, deadline_in(limit)).await {
             if error.retry() == Retry::Never || Instant::now() + RETRY_PAUSE > deadline {
@@ -148,8 +177,7 @@ impl Service {
 }
 
 /// Splits a report, because it takes each request out of all its queues. The largest leases come last.
-fn split_by_work(table: &LockTable, deliveries: &[Delivery]) -> Vec<Vec<Delivery>> {
-    let mut deliveries = deliveries.to_vec();
+fn split_by_work(table: &LockTable, mut deliveries: Vec<Delivery>) -> Vec<Vec<Delivery>> {
     deliveries.sort_by_key(|it| it.lease);
     let by_lease = deliveries.chunk_by(|one, other| one.lease == other.lease);
     let mut leases = Vec::from_iter(by_lease.map(|it| (table.work_of_lease(it[0].lease), it)));

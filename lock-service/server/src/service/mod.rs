@@ -6,12 +6,12 @@
 //! example, an acquire can wait in a queue.
 
 mod acquire;
+mod agenda;
 mod authenticate;
 mod compare;
 mod delayed_requests;
 mod deliveries;
 mod heavy;
-mod lost_deliveries;
 mod memory_limit;
 mod open_delivery;
 mod renew;
@@ -33,7 +33,7 @@ pub use self::authenticate::invalid_token;
 #[cfg(test)]
 pub use self::compare::Holder;
 pub use self::compare::{Decision, SeenLock, Taker};
-use self::deliveries::EndedDeliveries;
+use self::deliveries::Agendas;
 pub use self::memory_limit::MemoryLimit;
 pub use self::renew::RenewalPace;
 use self::routine::RoutineGroups;
@@ -67,9 +67,7 @@ pub struct Service {
     node: Arc<Node<LockMachine>>,
     /// HTTP requests that wait on this node for their grant.
     pub waiters: Waiters,
-    ended_deliveries: EndedDeliveries,
-    /// Those of leases with many locks. Their reports are slow, and must not delay the others.
-    heavy_ended_deliveries: EndedDeliveries,
+    agendas: Agendas,
     pub throttles: Arc<Throttles>,
     routine: RoutineGroups,
     pub events: EventBroadcaster,
@@ -98,8 +96,7 @@ impl Service {
         Self {
             node,
             waiters,
-            ended_deliveries: EndedDeliveries::default(),
-            heavy_ended_deliveries: EndedDeliveries::default(),
+            agendas: Agendas::default(),
             throttles,
             routine: RoutineGroups::default(),
             events,

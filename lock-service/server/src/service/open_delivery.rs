@@ -1,8 +1,5 @@
-//! Owns one HTTP request for locks, from its proposal to its end. [`OpenDelivery`] alone decides what the lock table is
-//! told if the client gets no final answer.
-//!
-//! Such a report can arrive very late, when the client has long since got the lock through another node. So a node
-//! reports only that its own delivery is over. The lock table knows all deliveries, and decides what follows.
+//! Owns one HTTP request for locks, from its proposal to its end, and notes how it has ended if the client gets no final
+//! response.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -12,12 +9,11 @@ use lock_model::{
     Command, Delivery, DeliveryState, EntryOutcome, EventKind, LeaseId, Operation, Position,
     RequestId, Response,
 };
-use tokio::time::sleep;
 
 use super::Service;
-use super::deliveries::{REPORT_TIMEOUT, TIME_TO_RETURN};
 use super::heavy::CommandTurn;
 use crate::http::problem::Failure;
+use crate::replica::reconcile::AtNode;
 
 /// What happens to a request whose delivery ends without a final answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,15 +75,11 @@ impl OpenDelivery {
         self.positions.clear();
     }
 
-    /// Ends the delivery after [`TIME_TO_RETURN`], because the client was told to repeat its request.
+    /// Ends the delivery with a response that tells the client to repeat its request.
     pub fn expect_return(mut self) {
-        self.ending = Ending::AwaitRepeat;
-        tokio::spawn(async move {
-            sleep(TIME_TO_RETURN).await;
-            let deadline = Instant::now() + REPORT_TIMEOUT;
-            self.service.routine.join(deadline).await;
-            drop(self);
-        });
+        for delivery in to_deliveries(self.lease, self.request, self.positions.drain(..)) {
+            self.service.note_poll(delivery);
+        }
     }
 
     /// Takes a waiting request out of its queues now, because this node stops. Returns whether the lock table has
@@ -120,20 +112,21 @@ impl Drop for OpenDelivery {
             return;
         }
         let (service, lease, request) = (self.service.clone(), self.lease, self.request);
-        let ending = self.ending;
+        let at_node = match self.ending {
+            Ending::AwaitRepeat => AtNode::Closed,
+            Ending::Withdraw => AtNode::Withdrawn,
+        };
         tokio::spawn(async move {
             // The lock table knows a delivery by the position of its response, so wait for the response. If its
-            // outcome stays unknown, `lost_deliveries` finds a request that waits, and a grant ends with its lease.
+            // outcome stays unknown, a search finds a request that waits, and a grant ends with its lease.
             if let Some(proposal) = proposal
                 && let Ok(outcome) = proposal.await
                 && !matches!(outcome.response, Response::Refused(_))
             {
                 positions.push(outcome.position);
             }
-            let deliveries = to_deliveries(lease, request, positions);
-            match ending {
-                Ending::AwaitRepeat => service.ended_deliveries_of(lease).add_ended(deliveries),
-                Ending::Withdraw => service.ended_deliveries_of(lease).add_withdrawn(deliveries),
+            for delivery in to_deliveries(lease, request, positions) {
+                service.note_delivery(tokio::time::Instant::now(), delivery, at_node);
             }
         });
     }

@@ -362,15 +362,7 @@ impl Serving {
         node.stop_counting_spare_voters();
         background.spawn("verdicts", app.verdicts.clone().run(service.clone()));
         background.spawn("waiting leases", service.clone().renew_waiting_leases());
-        background.spawn(
-            "ended deliveries",
-            service.clone().report_ended_deliveries(),
-        );
-        background.spawn("lost nodes", service.clone().report_lost_nodes());
-        background.spawn(
-            "leftover deliveries",
-            service.clone().report_leftover_deliveries(),
-        );
+        background.spawn("deliveries", service.clone().report_deliveries());
         let ticker = Ticker {
             node: node.clone(),
             clock: context.clock,
