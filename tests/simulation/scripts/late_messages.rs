@@ -73,6 +73,14 @@ fn stopping_node_ends_no_grant_of_a_repeat() {
 #[test]
 fn late_copies_of_a_report_do_not_end_the_hold_of_a_client_that_has_returned() {
     script(3, async |cluster| {
+        let record = tempfile::NamedTempFile::new().unwrap();
+        let count_reports = || {
+            let applied = std::fs::read_to_string(&record).unwrap();
+            applied.matches("ReportAttempts").count()
+        };
+        cluster.configure(0, |own| own.record_applied = Some(record.path().into()));
+        cluster.kill([0]).await;
+        cluster.restart([0]).await;
         let leader = cluster.leader().await;
         let ([follower, _], client) = (others(leader), cluster.at(leader));
         let held = client.granted(&Acquire::new("job")).await;
@@ -80,13 +88,17 @@ fn late_copies_of_a_report_do_not_end_the_hold_of_a_client_that_has_returned() {
         let first = cluster.at(follower).queue_once(&request).await;
         let partition = cluster.disturb_from(follower, Disturbance::HoldsBack);
         first.abort();
+        // The follower notices the disconnection before the grant.
+        sleep(millis(100)).await;
         client.release(&held).await;
         let grant = client.granted(&request).await;
 
         // The follower repeats its report after 2 s, and both copies arrive when the partition ends.
         sleep(seconds(3)).await;
+        assert_eq!(count_reports(), 0);
         drop(partition);
         sleep(REPORT_TIME).await;
+        assert!(count_reports() >= 2, "{} reports", count_reports());
         client.assert_holds(&grant).await;
     });
 }
