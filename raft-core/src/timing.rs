@@ -155,6 +155,8 @@ pub(crate) struct Timing {
     /// How long one commit or one confirmed read may take. After this long without a commit, the
     /// [`Stamper`](crate::Stamper) is rebased, so that time during which nothing could commit does not count.
     pub commit_timeout: Duration,
+    /// A proposal that the leader had received before its connection was lost is applied within this time after a read.
+    pub lost_proposal_grace: Duration,
     /// A write to the log that takes this long hangs.
     pub log_write_timeout: Duration,
     /// A write of a snapshot that takes this long hangs.
@@ -162,6 +164,9 @@ pub(crate) struct Timing {
     /// Without progress for this long, replication has stalled.
     pub replication_timeout: Duration,
 }
+
+/// The shortest time from one entry to the next that has only routine commands, and so their longest delay.
+pub(crate) const ROUTINE_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Default for Timing {
     fn default() -> Self {
@@ -242,6 +247,7 @@ impl Timing {
 
             entry_spacing: delay.total() / 3,
             commit_timeout: ms(1_000) + delays,
+            lost_proposal_grace: ROUTINE_INTERVAL + ms(100) + delays,
             log_write_timeout,
             // Snapshots are synced in much larger pieces than the log.
             snapshot_write_timeout: 3 * log_write_timeout,

@@ -149,7 +149,7 @@ impl MembershipCoordinator {
             return self.commit_empty_entry(deadline).await;
         };
         let proposed = self.router.propose(
-            Priority::Critical,
+            Priority::Critical.into(),
             command.into(),
             deadline,
             Trace::default(),

@@ -201,13 +201,15 @@ impl Connection {
             }
             Request::Propose(proposal) => {
                 let step = LeaderStep::queue(Trace {
-                    context: received.trace,
+                    context: received.trailer.trace,
                     tracer: self.node.tracer.clone(),
                 });
                 let replies = self.replies.clone();
                 let not_proposed = Box::new(move || replies.send_not_proposed(number));
                 let router = &self.node.coordinator.router;
-                let refusal = match router.queue_forwarded(proposal, step, not_proposed) {
+                let is_routine = received.trailer.is_routine;
+                let queued = router.queue_forwarded(proposal, is_routine, step, not_proposed);
+                let refusal = match queued {
                     Ok(()) => return Ok(()),
                     Err(ProposeError::DiskFull) => Reply::DiskFull,
                     Err(_) => Reply::Overloaded,

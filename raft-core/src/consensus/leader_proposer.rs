@@ -8,7 +8,7 @@
 //! while the previous entry is in flight. It does so only for a short time: on a slow network, waiting for the previous
 //! entry would double the latency. When the previous entry is applied, the task waits a moment, so that the callers
 //! whose commands were in that entry can propose again. Otherwise, half of the callers would always be too late for the
-//! next entry.
+//! next entry. Routine commands wait longer, for any other command or for each other.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -27,7 +27,7 @@ use super::admission::Permit;
 use crate::consensus::apply::{AppliedReceiver, Applier};
 use crate::machine::{AnyMachine, MachineFailure, Stamper};
 use crate::storage::log::Backlog;
-use crate::timing::SharedTiming;
+use crate::timing::{ROUTINE_INTERVAL, SharedTiming};
 use crate::trace::LeaderStep;
 use crate::types::{Callback, Proposal, ProposalId, TypeConfig};
 
@@ -53,6 +53,8 @@ pub(crate) struct QueuedProposal {
     pub command: Bytes,
     /// The term in which the command may be proposed.
     pub term: u64,
+    /// See [`Node::propose_routine`](crate::Node::propose_routine).
+    pub is_routine: bool,
     /// The step of the trace; `None` if the proposal is not traced.
     pub step: Option<LeaderStep>,
     /// Dropped when openraft no longer needs the command.
@@ -99,7 +101,11 @@ impl Proposer {
         while let Some(first) = next {
             let term = first.term;
             let mut batch = vec![first];
-            next = self.collect_batch(&mut batch, previous.take()).await;
+            let previous_at = previous.as_ref().map(|it| it.at);
+            next = match self.collect_routine(&mut batch, previous_at).await {
+                None => self.collect_batch(&mut batch, previous.take()).await,
+                left_over => left_over,
+            };
             // Do not wait between these checks and the stamp. Otherwise, a pause of the process could count as cluster
             // time.
             if self.is_leader(term) && (self.has_quorum)() && self.wait_until_leading(term).await {
@@ -119,6 +125,23 @@ impl Proposer {
                 next = self.queue.recv().await;
             }
         }
+    }
+
+    /// Adds commands to the batch while all are routine, until their entry is due. Returns the first command that does
+    /// not fit into the batch.
+    async fn collect_routine(
+        &mut self,
+        batch: &mut Vec<QueuedProposal>,
+        previous_at: Option<Instant>,
+    ) -> Option<QueuedProposal> {
+        let due = previous_at? + ROUTINE_INTERVAL;
+        while batch.iter().all(|queued| queued.is_routine) {
+            let arrived = timeout_at(due, self.queue.recv()).await.ok().flatten()?;
+            if let Some(next) = self.fill_batch(batch, Some(arrived)) {
+                return Some(next);
+            }
+        }
+        None
     }
 
     /// Adds commands to the batch while the previous entry is in flight, and then waits a moment for the callers of
@@ -151,7 +174,7 @@ impl Proposer {
         let (mut idle_yields, until) = (0, Instant::now() + MAX_CALLER_WAIT);
         loop {
             let length = batch.len();
-            let next = self.fill_batch(batch);
+            let next = self.fill_batch(batch, None);
             idle_yields = if batch.len() > length {
                 0
             } else {
@@ -166,11 +189,16 @@ impl Proposer {
         }
     }
 
-    /// Adds the waiting commands of the same term that fit into the entry. Returns the first command that does not fit.
-    fn fill_batch(&mut self, batch: &mut Vec<QueuedProposal>) -> Option<QueuedProposal> {
+    /// Adds `arrived` and the waiting commands, while they have the same term and fit into the entry. Returns the first
+    /// command that does not fit.
+    fn fill_batch(
+        &mut self,
+        batch: &mut Vec<QueuedProposal>,
+        mut arrived: Option<QueuedProposal>,
+    ) -> Option<QueuedProposal> {
         let term = batch.first()?.term;
         let mut bytes: usize = batch.iter().map(|queued| queued.command.len()).sum();
-        while let Ok(queued) = self.queue.try_recv() {
+        while let Some(queued) = arrived.take().or_else(|| self.queue.try_recv().ok()) {
             bytes += queued.command.len();
             if queued.term != term || bytes > MAX_ENTRY_BYTES || batch.len() >= MAX_ENTRY_COMMANDS {
                 return Some(queued);

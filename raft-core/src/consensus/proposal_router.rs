@@ -2,6 +2,9 @@
 //!
 //! A follower forwards the proposal to the leader. Every node applies every entry. So the proposing node learns the
 //! outcome when it applies the entry itself, even if the leader has failed.
+//!
+//! If the connection is lost, the proposal may be lost with it. The node then catches up with the leader. After a change of
+//! the leader, that settles the outcome. The same leader could still read the proposal later, so the outcome is unknown.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,16 +12,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::{Instrument, info_span};
 
 use super::admission::{Admission, Permit};
 use super::apply::AppliedReceiver;
 use super::leader_proposer::QueuedProposal;
 use super::pending::{Applied, Pending, PendingSubmission, SubmissionResult};
+use super::reads::{Ask, wait_for_read_index};
 use crate::error::ProposeError;
 use crate::machine::{ErasedResponse, Priority};
-use crate::network::{ForwardedProposal, PeerLinks};
+use crate::network::{ForwardedProposal, PeerLinks, Trailer};
 use crate::status::{Metrics, MetricsReceiver};
 use crate::trace::{LeaderStep, Trace};
 use crate::types::NodeId;
@@ -27,6 +31,22 @@ use crate::types::NodeId;
 const MIN_RETRY_PAUSE: Duration = Duration::from_millis(5);
 const MAX_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+#[derive(Clone, Copy)]
+pub(crate) struct Urgency {
+    pub priority: Priority,
+    /// See [`Node::propose_routine`](crate::Node::propose_routine).
+    pub is_routine: bool,
+}
+
+impl From<Priority> for Urgency {
+    fn from(priority: Priority) -> Self {
+        Self {
+            priority,
+            is_routine: false,
+        }
+    }
+}
+
 pub(crate) struct ProposalRouter {
     pub metrics: MetricsReceiver,
     pub applied: AppliedReceiver,
@@ -34,6 +54,7 @@ pub(crate) struct ProposalRouter {
     pub pending: Arc<Pending>,
     /// The queue of the proposer task, used when this node is the leader.
     pub queue: mpsc::Sender<QueuedProposal>,
+    pub reads: mpsc::Sender<Ask>,
     /// The connections to the other nodes, used when another node is the leader.
     pub peers: Arc<PeerLinks>,
 }
@@ -42,17 +63,17 @@ impl ProposalRouter {
     /// Proposes an encoded command and waits until this node has applied it.
     pub async fn propose(
         &self,
-        priority: Priority,
+        urgency: Urgency,
         command: Bytes,
         deadline: Instant,
         trace: Trace,
     ) -> Result<Applied<ErasedResponse>, ProposeError> {
-        let Some(permit) = self.admission.admit(priority, command.len()) else {
+        let Some(permit) = self.admission.admit(urgency.priority, command.len()) else {
             return Err(ProposeError::Overloaded);
         };
         let submissions = Submissions {
             router: self,
-            priority,
+            urgency,
             command,
             permit,
             deadline,
@@ -66,6 +87,7 @@ impl ProposalRouter {
     pub fn queue_forwarded(
         &self,
         proposal: ForwardedProposal,
+        is_routine: bool,
         step: Option<LeaderStep>,
         not_proposed: Box<dyn FnOnce() + Send>,
     ) -> Result<(), ProposeError> {
@@ -74,7 +96,7 @@ impl ProposalRouter {
             .admission
             .admit(priority, bytes)
             .ok_or(ProposeError::Overloaded)?;
-        self.enqueue(proposal, permit, step, not_proposed)
+        self.enqueue(proposal, is_routine, permit, step, not_proposed)
     }
 
     /// On the leader, queues a proposal for the proposer task. `not_proposed` is called if the proposal is in no log
@@ -82,6 +104,7 @@ impl ProposalRouter {
     fn enqueue(
         &self,
         proposal: ForwardedProposal,
+        is_routine: bool,
         permit: Arc<Permit>,
         step: Option<LeaderStep>,
         not_proposed: Box<dyn FnOnce() + Send>,
@@ -93,6 +116,7 @@ impl ProposalRouter {
             id: proposal.id,
             command: proposal.command,
             term: proposal.term,
+            is_routine,
             step,
             permit,
             not_proposed,
@@ -107,7 +131,7 @@ impl ProposalRouter {
 
 struct Submissions<'a> {
     router: &'a ProposalRouter,
-    priority: Priority,
+    urgency: Urgency,
     command: Bytes,
     permit: Arc<Permit>,
     deadline: Instant,
@@ -150,23 +174,41 @@ impl Submissions<'_> {
         let proposal = ForwardedProposal {
             term,
             id,
-            priority: self.priority,
+            priority: self.urgency.priority,
             command: self.command.clone(),
         };
+        let is_routine = self.urgency.is_routine;
         if leader == id.node {
             let table = router.pending.clone();
             let not_proposed = move || table.end_submission(id, Err(ProposeError::NotProposed));
             let step = LeaderStep::queue(self.trace.clone());
-            router.enqueue(proposal, permit, step, Box::new(not_proposed))?;
+            router.enqueue(proposal, is_routine, permit, step, Box::new(not_proposed))?;
             return self.wait_for_result(pending, std::future::pending()).await;
         }
-        let forward = router
-            .peers
-            .forward(leader, proposal, self.trace.context, permit);
-        match timeout_at(self.deadline, forward).await {
-            Ok(Some(rejection)) => self.wait_for_result(pending, rejection).await,
-            Ok(None) | Err(_) => Err(ProposeError::NotProposed),
+        let trace = self.trace.context;
+        let trailer = Trailer { trace, is_routine };
+        let forward = router.peers.forward(leader, proposal, trailer, permit);
+        let Ok(Some(rejection)) = timeout_at(self.deadline, forward).await else {
+            return Err(ProposeError::NotProposed);
+        };
+        let failure = async {
+            match rejection.await {
+                Some(rejection) => rejection,
+                None => Box::pin(self.give_up_lost_proposal()).await,
+            }
+        };
+        self.wait_for_result(pending, failure).await
+    }
+
+    /// Returns when a proposal that the leader has received would have been applied here.
+    async fn give_up_lost_proposal(&self) -> ProposeError {
+        let (router, mut applied) = (self.router, self.router.applied.clone());
+        if let Some(index) = wait_for_read_index(&router.reads).await
+            && (applied.wait_until(|it| it.index() >= Some(index)).await).is_ok()
+        {
+            sleep(router.peers.timing().lost_proposal_grace).await;
         }
+        ProposeError::Unknown
     }
 
     /// Waits until a leader is known, but not beyond the deadline. Returns the leader and its term.
@@ -194,16 +236,16 @@ impl Submissions<'_> {
         }
     }
 
-    /// Waits until this node applies the proposal, the leader rejects the proposal, or the deadline is reached.
+    /// Waits until this node applies the proposal, `failure` completes, or the deadline is reached.
     async fn wait_for_result(
         &self,
         mut submission: PendingSubmission,
-        rejection: impl Future<Output = ProposeError> + Send,
+        failure: impl Future<Output = ProposeError> + Send,
     ) -> SubmissionResult {
         tokio::select! {
             biased;
             result = &mut submission.result => result.unwrap_or(Err(ProposeError::Unknown)),
-            rejection = rejection => Err(rejection),
+            failure = failure => Err(failure),
             () = sleep_until(self.deadline) => Err(ProposeError::Unknown),
         }
     }

@@ -22,6 +22,18 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// Tells one waiting read up to which index this node must apply the log. `None` means that the round failed.
 pub(crate) type Ask = oneshot::Sender<Option<u64>>;
 
+/// Takes part in rounds until one succeeds, and returns its read index. `None` if this node has stopped. Cancellation
+/// safe.
+pub(crate) async fn wait_for_read_index(reads: &mpsc::Sender<Ask>) -> Option<u64> {
+    loop {
+        let (ask, answer) = oneshot::channel();
+        reads.send(ask).await.ok()?;
+        if let Ok(Some(index)) = answer.await {
+            return Some(index);
+        }
+    }
+}
+
 pub(crate) async fn answer_reads(
     raft: Raft<TypeConfig, Applier>,
     links: Arc<PeerLinks>,

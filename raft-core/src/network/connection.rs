@@ -26,6 +26,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::addresses::AddressResolver;
 use super::channel::{Channel, Stream, WriteHalf};
 use super::detours::Detours;
+use super::frame::Trailer;
 use super::frame::{self, MAX_FRAME_BYTES};
 use super::log_throttle::LogThrottle;
 use super::messages::{
@@ -37,7 +38,6 @@ use super::spare_connections::SpareConnections;
 use super::tls;
 use crate::metrics::count_failed_connection;
 use crate::timing::SharedTiming;
-use crate::trace::TraceContext;
 use crate::types::{ClusterId, NodeId};
 
 /// The maximum number of frames that wait to be written to one connection.
@@ -559,15 +559,11 @@ impl Connection {
     pub async fn send_proposal<H: Send + 'static>(
         &self,
         request: &Request,
-        trace: Option<TraceContext>,
+        trailer: Trailer,
         held: H,
     ) -> Result<PendingReply, CallError> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let encoded = match trace {
-            None => frame::encode(number, request),
-            // The trace context comes after the request, so that peers that do not expect it ignore it.
-            Some(trace) => frame::encode(number, &(request, trace)),
-        };
+        let encoded = trailer.encode_after(number, request);
         let frame = encoded.map_err(CallError::NotSent)?;
         let frame = Bytes::from_owner(GuardedFrame { frame, _held: held });
         self.send_frame(number, frame, false).await

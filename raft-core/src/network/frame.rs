@@ -43,9 +43,35 @@ pub(super) fn encode<T: Serialize>(number: u64, body: &T) -> io::Result<Bytes> {
 pub(crate) struct Received<T> {
     pub number: u64,
     pub body: T,
-    /// The trace context, which comes after the body of a traced proposal.
-    pub trace: Option<TraceContext>,
+    pub trailer: Trailer,
     pub bytes: usize,
+}
+
+/// What follows the body of a proposal. Each field is left out if it has its default, and a peer ignores those that it
+/// does not know.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Trailer {
+    pub trace: Option<TraceContext>,
+    /// See [`Node::propose_routine`](crate::Node::propose_routine). One byte, which is too short for a trace context.
+    pub is_routine: bool,
+}
+
+impl Trailer {
+    pub(super) fn encode_after<T: Serialize>(self, number: u64, body: &T) -> io::Result<Bytes> {
+        match (self.trace, self.is_routine) {
+            (None, false) => encode(number, body),
+            (None, true) => encode(number, &(body, true)),
+            (Some(trace), false) => encode(number, &(body, trace)),
+            (Some(trace), true) => encode(number, &(body, trace, true)),
+        }
+    }
+
+    fn decode(bytes: &[u8]) -> Self {
+        let traced = postcard::take_from_bytes(bytes);
+        let (trace, rest) = traced.map_or((None, bytes), |(trace, rest)| (Some(trace), rest));
+        let is_routine = postcard::from_bytes(rest).unwrap_or(false);
+        Self { trace, is_routine }
+    }
 }
 
 /// Reads one frame of up to `limit` bytes. Allocates memory only for data that has arrived, whatever length the peer
@@ -57,14 +83,14 @@ pub(super) async fn read<T: DeserializeOwned>(
 ) -> io::Result<Received<T>> {
     let (number, body) = read_encoded(input, buffer, limit).await?;
     let (body, rest) = postcard::take_from_bytes(body).map_err(unreadable)?;
-    let (trace, bytes) = (postcard::from_bytes(rest).ok(), buffer.len());
+    let (trailer, bytes) = (Trailer::decode(rest), buffer.len());
     if buffer.capacity() > KEPT_BUFFER_BYTES {
         *buffer = Vec::new();
     }
     Ok(Received {
         number,
         body,
-        trace,
+        trailer,
         bytes,
     })
 }
@@ -120,19 +146,26 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn encode_puts_the_trace_behind_the_body() {
-        let trace = TraceContext {
+    async fn trailer_follows_the_body_and_hides_nothing_from_older_peers() {
+        let context = TraceContext {
             trace_id: u128::MAX,
             span_id: 7,
         };
-        let bytes = encode(77, &("hello", trace)).unwrap();
-        let received = read::<String>(&mut &bytes[..], &mut Vec::new(), MAX_FRAME_BYTES)
-            .await
-            .unwrap();
-        assert_eq!((received.number, &*received.body), (77, "hello"));
-        assert_eq!(received.trace, Some(trace));
-        let body = &bytes[4 + HEADER_BYTES..];
-        assert_eq!(postcard::from_bytes::<String>(body).unwrap(), "hello");
+        for trace in [None, Some(context)] {
+            for is_routine in [false, true] {
+                let trailer = Trailer { trace, is_routine };
+                let bytes = trailer.encode_after(77, &"hello").unwrap();
+                let received = read::<String>(&mut &bytes[..], &mut Vec::new(), MAX_FRAME_BYTES)
+                    .await
+                    .unwrap();
+                assert_eq!((received.number, &*received.body), (77, "hello"));
+                assert_eq!(received.trailer, trailer);
+                // This is how 0.8.0 reads it.
+                let encoded = &bytes[4 + HEADER_BYTES..];
+                let (body, rest) = postcard::take_from_bytes::<String>(encoded).unwrap();
+                assert_eq!((&*body, postcard::from_bytes(rest).ok()), ("hello", trace));
+            }
+        }
     }
 
     #[tokio::test]

@@ -143,8 +143,8 @@ pub(crate) enum Request {
         vote: Vote,
     },
     /// Asks the receiver to propose a command, if the receiver leads in the proposal's term. The receiver answers only
-    /// to reject the proposal. Otherwise the caller learns the outcome when it applies the entry. If the proposal is
-    /// traced, its [`TraceContext`](crate::TraceContext) follows in the same frame.
+    /// to reject the proposal. Otherwise the caller learns the outcome when it applies the entry. A
+    /// [`Trailer`](super::Trailer) follows in the same frame.
     Propose(ForwardedProposal),
     ReadIndex,
     Status,

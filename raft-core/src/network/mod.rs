@@ -43,7 +43,7 @@ pub use certificate_files::{certificates_with_key, read_certificate_file};
 pub(crate) use channel::Channel;
 pub(crate) use connection::{CallError, Dialer};
 pub(crate) use detours::Detour;
-pub(crate) use frame::Received;
+pub(crate) use frame::{Received, Trailer};
 pub(crate) use log_throttle::LogThrottle;
 pub(crate) use lost_entries::LostEntries;
 pub(crate) use messages::{

@@ -10,12 +10,12 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::connection::{CallError, Connection, Dialer};
+use super::frame::Trailer;
 use super::messages::{ForwardedProposal, Reply, Request};
 use super::receipts::SlowFrames;
 use crate::error::ProposeError;
 use crate::status::NodeProgress;
 use crate::timing::Timing;
-use crate::trace::TraceContext;
 use crate::types::NodeId;
 
 /// More than fits into one packet, even on networks with jumbo frames.
@@ -133,28 +133,27 @@ impl PeerLinks {
     /// Sends a proposal to `leader`. Drops `held` when the proposal has left this node's memory.
     ///
     /// If the result is `None`, or the outer future is dropped, the proposal was certainly not sent. The inner future
-    /// completes only if the leader rejects the proposal, which is then in no log and never will be. Otherwise this
-    /// node learns the outcome when it applies the entry.
+    /// returns the leader's rejection of a proposal that is in no log and never will be, or `None` if the connection is
+    /// lost. The leader does not confirm a proposal: this node learns the outcome when it applies the entry.
     pub async fn forward(
         &self,
         leader: NodeId,
         proposal: ForwardedProposal,
-        trace: Option<TraceContext>,
+        trailer: Trailer,
         held: Arc<dyn Send + Sync>,
-    ) -> Option<impl Future<Output = ProposeError> + use<>> {
+    ) -> Option<impl Future<Output = Option<ProposeError>> + use<>> {
         let connection = self.link_to(leader)?.connection().await.ok()?;
         let request = Request::Propose(proposal);
-        let sent = connection.send_proposal(&request, trace, held);
+        let sent = connection.send_proposal(&request, trailer, held);
         let mut answer = sent.await.ok()?;
         Some(async move {
             // Keeps the connection open for the answer.
             let _connection = connection;
-            match answer.wait().await {
-                Some(Reply::NotProposed) => ProposeError::NotProposed,
-                Some(Reply::Overloaded) => ProposeError::Overloaded,
-                Some(Reply::DiskFull) => ProposeError::DiskFull,
-                // The connection was lost, or the answer makes no sense.
-                Some(_) | None => std::future::pending().await,
+            match answer.wait().await? {
+                Reply::NotProposed => Some(ProposeError::NotProposed),
+                Reply::Overloaded => Some(ProposeError::Overloaded),
+                Reply::DiskFull => Some(ProposeError::DiskFull),
+                _ => None,
             }
         })
     }

@@ -27,7 +27,7 @@ use parking_lot::RwLock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::TcpListener;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::DropGuard;
 
@@ -42,15 +42,13 @@ use crate::cluster::self_membership::State;
 use crate::config::Config;
 use crate::consensus::apply::{Applier, Machine};
 use crate::consensus::pending::Applied;
-use crate::consensus::proposal_router::ProposalRouter;
-use crate::consensus::reads::Ask;
+use crate::consensus::proposal_router::{ProposalRouter, Urgency};
+use crate::consensus::reads::wait_for_read_index;
 use crate::error::{BackupError, CompareError, ProposeError, ReadError, WaitError};
 use crate::failure::{NodeFailure, StartError};
 use crate::liveness::Liveness;
 use crate::liveness::task::News;
-use crate::machine::{
-    ErasedResponse, MachineFailure, Priority, Stamper, StateMachine, encode_readable,
-};
+use crate::machine::{ErasedResponse, MachineFailure, Stamper, StateMachine, encode_readable};
 use crate::membership::{
     Membership, MembershipChange, MembershipError, MembershipReply, MembershipRequest,
     MembershipVersion,
@@ -64,6 +62,7 @@ use crate::storage::file_check::FileCheck;
 use crate::storage::log::LogStore;
 use crate::storage::position::Position;
 use crate::timing::Delay;
+use crate::timing::ROUTINE_INTERVAL;
 use crate::trace::{Trace, TraceContext, Tracer};
 use crate::types::{ClusterId, NodeId, TypeConfig};
 
@@ -96,7 +95,6 @@ pub struct RaftNode {
     pub(crate) raft: Raft<TypeConfig, Applier>,
     router: Arc<ProposalRouter>,
     tracer: Option<Arc<dyn Tracer>>,
-    reads: mpsc::Sender<Ask>,
     log: LogStore,
     coordinator: Arc<MembershipCoordinator>,
     self_membership: watch::Receiver<State>,
@@ -165,9 +163,9 @@ impl<M: StateMachine> Node<M> {
     /// applied at most once.
     ///
     /// # Errors
-    /// [`ProposeError::Unknown`] if the deadline passes after the command may have entered a log. After every other
-    /// error, the command is not applied and never will be. [`ProposeError::Overloaded`] is returned immediately if too
-    /// many proposals are in flight for the command's [`Priority`], on this node or on the leader.
+    /// [`ProposeError::Unknown`] if the command may have entered a log, and the deadline passes or the connection to the
+    /// leader was lost without a result. After every other error, the command is not applied and never will be. [`ProposeError::Overloaded`] is returned immediately if too
+    /// many proposals are in flight for the command's [`Priority`](crate::Priority), on this node or on the leader.
     /// [`ProposeError::NotProposed`] is returned immediately if this node [cannot serve](crate::Health::can_serve).
     /// [`ProposeError::Unreadable`] and [`ProposeError::NotUnderstood`] keep a command out of the log that would stop
     /// nodes.
@@ -191,12 +189,39 @@ impl<M: StateMachine> Node<M> {
         deadline: std::time::Instant,
         trace: Option<TraceContext>,
     ) -> impl Future<Output = Result<Applied<M::Response>, ProposeError>> + Send + use<'_, M> {
+        self.propose_as(command, false, deadline, trace)
+    }
+
+    /// Like [`propose_traced`](Self::propose_traced), for a command that nobody is waiting for, such as a heartbeat. An
+    /// entry costs each node a sync, however few commands it has. So the leader adds this command to the next entry that
+    /// comes anyway, or makes one 100 ms after the previous entry. A command with less than 0.5 s left is not delayed.
+    pub fn propose_routine(
+        &self,
+        command: &M::Command,
+        deadline: std::time::Instant,
+        trace: Option<TraceContext>,
+    ) -> impl Future<Output = Result<Applied<M::Response>, ProposeError>> + Send + use<'_, M> {
+        let has_time = Instant::now() + 5 * ROUTINE_INTERVAL <= deadline.into();
+        self.propose_as(command, has_time, deadline, trace)
+    }
+
+    fn propose_as(
+        &self,
+        command: &M::Command,
+        is_routine: bool,
+        deadline: std::time::Instant,
+        trace: Option<TraceContext>,
+    ) -> impl Future<Output = Result<Applied<M::Response>, ProposeError>> + Send + use<'_, M> {
         let (priority, version) = (M::priority(command), M::version_of(command));
+        let urgency = Urgency {
+            priority,
+            is_routine,
+        };
         let command = encode(command);
         async move {
             let proposed = self
                 .node
-                .propose(priority, version, command?, deadline, trace);
+                .propose(urgency, version, command?, deadline, trace);
             Ok(proposed.await?.into_typed())
         }
     }
@@ -298,7 +323,8 @@ impl RaftNode {
         delays.of_fastest_majority(&view.status.membership.voters, Some(member))
     }
 
-    /// Whether so many proposals are in flight that one of [`Priority::Normal`] would be rejected now.
+    /// Whether so many proposals are in flight that one of [`Priority::Normal`](crate::Priority::Normal) would be rejected
+    /// now.
     pub fn is_overloaded(&self) -> bool {
         self.router.admission.is_full()
     }
@@ -459,7 +485,7 @@ impl RaftNode {
     /// Proposes an encoded command; see [`Node::propose`].
     pub(crate) fn propose(
         &self,
-        priority: Priority,
+        urgency: Urgency,
         version: u32,
         command: Bytes,
         deadline: std::time::Instant,
@@ -478,7 +504,7 @@ impl RaftNode {
                     .require_version(version, deadline.into())
                     .await?;
                 self.router
-                    .propose(priority, command, deadline.into(), trace)
+                    .propose(urgency, command, deadline.into(), trace)
                     .await
             };
             let result = proposed.await;
@@ -490,21 +516,9 @@ impl RaftNode {
     /// Waits until reads of this node's machine see everything that was acknowledged anywhere
     /// before this call. Concurrent calls share one request to the leader. Cancellation safe.
     pub async fn read_barrier(&self, deadline: std::time::Instant) -> Result<(), ReadError> {
-        let deadline = Instant::from_std(deadline);
-        let index = loop {
-            let (ask, answer) = oneshot::channel();
-            let round = async {
-                self.reads.send(ask).await.ok()?;
-                answer.await.ok()?
-            };
-            match timeout_at(deadline, round).await {
-                Ok(Some(index)) => break index,
-                Ok(None) if self.reads.is_closed() => return Err(ReadError::NoLeader),
-                Ok(None) => {}
-                Err(_) => return Err(ReadError::NoLeader),
-            }
-        };
-        self.wait_applied(index, deadline.into_std()).await
+        let index = timeout_at(deadline.into(), wait_for_read_index(&self.router.reads)).await;
+        let index = index.ok().flatten().ok_or(ReadError::NoLeader)?;
+        self.wait_applied(index, deadline).await
     }
 
     /// Waits until this node has applied up to `index`. Cancellation safe. Fails with

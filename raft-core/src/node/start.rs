@@ -157,12 +157,14 @@ async fn start_parts(
 
     // Create what the node and its tasks share.
     let (queue, proposals) = mpsc::channel(admission.most_proposals());
+    let (reads, read_queue) = mpsc::channel(READ_QUEUE);
     let router = Arc::new(ProposalRouter {
         metrics: raft.metrics(),
         applied,
         admission,
         pending: opened.pending,
         queue,
+        reads,
         peers: links.clone(),
     });
     let health = Arc::new(HealthWatch::new(
@@ -201,13 +203,11 @@ async fn start_parts(
         bootstrap.clone(),
         config.member.clone(),
     );
-    let (reads, read_queue) = mpsc::channel(READ_QUEUE);
     let (leading_term, leadership) = watch::channel(None);
     let mut node = RaftNode {
         raft,
         router,
         tracer: config.tracer.clone(),
-        reads,
         log,
         coordinator,
         self_membership: member.state.subscribe(),

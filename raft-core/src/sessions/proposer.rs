@@ -76,7 +76,7 @@ impl<C: Serialize + DeserializeOwned> SessionProposer<'_, C> {
         let priority = command.priority(self.priority);
         let version = command.version(self.version_of);
         self.node
-            .propose(priority, version, encode(&command)?, deadline, None)
+            .propose(priority.into(), version, encode(&command)?, deadline, None)
             .await
     }
 }

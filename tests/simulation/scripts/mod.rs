@@ -15,6 +15,7 @@ mod jobs;
 mod late_messages;
 mod leadership;
 mod log_retention;
+mod lost_proposals;
 mod many_locks;
 mod membership;
 mod memory;

@@ -104,7 +104,9 @@ async fn propose_fails_if_the_leader_is_full() {
     let taken = group.node(leader).router.admission.clone();
     let mut held = Vec::new();
     wait_for("the first proposal's share is free too", || {
-        held.extend(std::iter::from_fn(|| taken.admit(Priority::Critical, 8)));
+        held.extend(std::iter::from_fn(|| {
+            taken.admit(crate::Priority::Critical, 8)
+        }));
         held.len() == 4
     })
     .await;
