@@ -353,8 +353,8 @@ pub enum DeliveryState {
     Abandoned,
     /// The node of the delivery no longer answers. That node may have told the client of a grant, or may still do so.
     Lost,
-    /// Like `Ended`, but the client cannot retry. If no other delivery is open, a waiting request leaves its queues,
-    /// and a grant that the client cannot know of is released.
+    /// Like `Ended`, but the client cannot retry. If no other delivery is open, a waiting request leaves its queues
+    /// unless it had a later delivery, and a grant that the client cannot know of is released.
     Withdrawn,
 }
 

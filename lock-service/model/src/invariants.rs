@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::command::Needs;
+use crate::reservations::Reserved;
 use crate::state::{Due, Lease, Lock, LockTable, Origin, WaitingRequest, change_lock};
 use crate::waiters::{Pool, PoolId};
 use crate::{FencingToken, LeaseId, LockName, LockRequest, Mode, RecordedHold};
@@ -57,10 +58,12 @@ impl LockTable {
         indexed.old_runs.by_age.clear();
         indexed.older_answers.by_token.clear();
         indexed.pools.clear();
+        indexed.contenders.clear();
         indexed.index()?;
         let is_same = [
             ("locks", self.locks == indexed.locks),
             ("pools", self.pools == indexed.pools),
+            ("contenders", self.contenders == indexed.contenders),
             ("deadlines", self.deadlines == indexed.deadlines),
             ("usage", self.usage == indexed.usage),
             ("delays", self.delays == indexed.delays),
@@ -301,13 +304,14 @@ impl LockTable {
     /// that each lock with waiters is delayed until the restore hold ends.
     fn check_grants(&self) -> Result<(), Contradiction> {
         let tokens_left = FencingToken::MAX.0.saturating_sub(self.token_counter.0);
+        let mut reserved = Reserved::default();
         self.waits.iter().try_for_each(|(place, wait)| {
             let has_tokens = wait.needs.count(wait.locks.len()) as u64 <= tokens_left;
             let can_get = |it: &LockRequest| self.grantable_locks(*place, wait, &it.lock).is_some();
             let is_grantable = match wait.needs {
                 Needs::All => wait.locks.first().is_some_and(can_get),
                 Needs::One => wait.locks.iter().any(can_get),
-            };
+            } || self.can_pass(*place, wait, &mut reserved);
             ensure(!(has_tokens && is_grantable), || {
                 format!("the request at {place} could be granted")
             })

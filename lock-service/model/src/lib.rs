@@ -119,6 +119,7 @@ mod quota;
 mod read;
 mod recent_changes;
 mod refusal;
+mod reservations;
 mod restore_needs;
 mod rules;
 mod run_retention;

@@ -119,10 +119,13 @@ impl LockTable {
             self.pools.insert(id, Pool { principal, waiters });
         }
         self.change_waiters(wait, |it| it.queue_of(wait.is_client_away()).insert(place));
+        self.index_contender(place, wait);
     }
 
     pub(crate) fn leave_queues(&mut self, place: Position, wait: &Wait) {
         self.change_waiters(wait, |it| it.queue_of(wait.is_client_away()).remove(place));
+        self.remove_contender(place, wait);
+        self.index_contenders_around(place, wait);
         if let Some(id) = wait.pool
             && self.pools.get(&id).is_some_and(|it| it.waiters.len() == 0)
             && let Some(Pool { principal, .. }) = self.pools.remove(&id)
@@ -154,6 +157,8 @@ impl LockTable {
             waiters.queue_of(was_away).remove(place);
             waiters.queue_of(!was_away).insert(place);
         });
+        self.index_contender(place, &wait);
+        self.index_contenders_around(place, &wait);
         Some(wait)
     }
 }

@@ -45,6 +45,8 @@ pub enum InTable {
     Gone,
 }
 
+const SKIPPED_DEADLINES_MAX: usize = 32;
+
 /// Why a request is still waiting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObstacleView {
@@ -251,6 +253,15 @@ impl LockTable {
     pub fn next_deadline(&self) -> Option<Timestamp> {
         let next = self.deadlines.get_min().map(|(at, _)| *at);
         next.filter(|at| *at < Timestamp::NEVER)
+    }
+
+    /// Like [`Self::next_deadline`], but skips the ends of tombstones and answers, for which nobody waits. The search is
+    /// short: after a few dozen of those, it returns the next.
+    pub fn next_urgent_deadline(&self) -> Option<Timestamp> {
+        let mut deadlines = self.deadlines.iter().enumerate();
+        let (_, (at, _)) = deadlines
+            .find(|(skipped, (_, due))| !due.is_memory() || *skipped == SKIPPED_DEADLINES_MAX)?;
+        Some(*at).filter(|at| *at < Timestamp::NEVER)
     }
 
     pub fn quota(&self) -> Quota {
@@ -594,7 +605,7 @@ impl LockTable {
         place: Option<Position>,
     ) -> Option<ObstacleView> {
         locks.into_iter().find_map(|(name, mode)| {
-            let reason = self.locks.get(name)?.obstacle(mode, place, self)?;
+            let reason = self.locks.get(name)?.obstacle(name, mode, place, self)?;
             Some(ObstacleView {
                 lock: name.clone(),
                 reason,
@@ -625,7 +636,7 @@ impl LockTable {
         }
     }
 
-    fn live_wait(&self, queued_position: Position) -> Option<&Wait> {
+    pub(crate) fn live_wait(&self, queued_position: Position) -> Option<&Wait> {
         self.waits
             .get(&queued_position)
             .map(Arc::as_ref)

@@ -67,4 +67,8 @@ rules! {
     V13 keeps_old_runs;
     /// Only an explicit request frees the lock of a lease that never expires. A restore leaves it blocked.
     V13 protects_endless_holds;
+    /// A waiting request reserves only its own permits, and only while it is first in its other queues.
+    V13 reserves_only_needed_permits;
+    /// The withdrawal of an earlier delivery does not end a waiting request.
+    V13 withdraws_only_last_deliveries;
 }

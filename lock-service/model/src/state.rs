@@ -15,6 +15,7 @@ use crate::deliveries::{Connections, Deliveries};
 use crate::memory_use::{MemoryUse, trim};
 use crate::old_runs::OldRuns;
 use crate::recent_changes::RecentChanges;
+use crate::reservations::Reserved;
 use crate::waiters::{Pool, PoolId, Queue, Waiters};
 use crate::{
     AccessTokens, BodyHash, ClusterId, Dated, Event, FencingToken, Grant, History, Job, LeaseEnd,
@@ -59,6 +60,8 @@ pub struct LockTable {
     pub(crate) locks: OrdMap<LockName, Lock>,
     /// Derived from `waits`. Empty before model version 9.
     pub(crate) pools: OrdMap<PoolId, Pool>,
+    /// For each semaphore, the [requests that may reserve or get permits](crate::reservations). Derived from `waits`.
+    pub(crate) contenders: OrdSet<(LockName, Position)>,
     /// For a delayed lock, the principal of the lease that caused the delay. Empty before model version 4.
     pub(crate) delay_principals: OrdMap<LockName, Principal>,
     /// How much of its quota each principal uses. Derived from the items that have a principal.
@@ -326,6 +329,13 @@ pub(crate) enum Due {
     Answer(AnswerKey),
 }
 
+impl Due {
+    /// Whether the item only remembers a finished request or lease.
+    pub(crate) fn is_memory(&self) -> bool {
+        matches!(self, Self::Tombstone(_) | Self::Answer(_))
+    }
+}
+
 impl From<&Hold> for Grant {
     fn from(hold: &Hold) -> Self {
         Self {
@@ -471,6 +481,7 @@ impl Lock {
     /// `place`. If the only obstacle is an overdue lease or delay that has not been ended yet, the reason is `Queued`.
     pub(crate) fn obstacle(
         &self,
+        name: &LockName,
         mode: Mode,
         place: Option<Position>,
         table: &LockTable,
@@ -492,9 +503,8 @@ impl Lock {
                 DelayReason::MinimumHold => LockHeldReason::MinimumHold { remaining_ms },
             });
         }
-        let head = table.head(self);
-        let is_reserved = head.is_some() && head != place || !self.has_limit_of(mode);
-        is_reserved.then_some(LockHeldReason::Queued)
+        let has_turn = table.has_turn((name, self), mode, place, &mut Reserved::default());
+        (!has_turn || !self.has_limit_of(mode)).then_some(LockHeldReason::Queued)
     }
 
     /// Whether the first request in the queue can get the lock in this mode.

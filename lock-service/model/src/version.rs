@@ -32,7 +32,7 @@ pub enum ModelVersion {
     /// A late start of a job does not affect later runs.
     V12 = 12,
     /// Old runs keep a compact record. A lock that never expires is not freed without an explicit request. A job can
-    /// have a time zone, and the state knows when it was restored.
+    /// have a time zone, and the state knows when it was restored. A request can pass others in a semaphore's queue.
     V13 = 13,
 }
 

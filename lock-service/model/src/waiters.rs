@@ -50,6 +50,17 @@ impl Queue {
         places.map_or(0, |places| find(places, place).unwrap_or_else(|at| at))
     }
 
+    pub(crate) fn before(&self, place: Position) -> Option<Position> {
+        let at = self.ahead_of(place).checked_sub(1)?;
+        self.0.as_ref()?.get(at).copied()
+    }
+
+    pub(crate) fn after(&self, place: Position) -> Option<Position> {
+        let places = self.0.as_ref()?;
+        let at = find(places, place).map_or_else(|at| at, |at| at + 1);
+        places.get(at).copied()
+    }
+
     pub(crate) fn insert(&mut self, place: Position) {
         let places = Arc::make_mut(self.0.get_or_insert_default());
         if let Err(at) = find(places, place) {

@@ -4,7 +4,7 @@
 //! needs a new model version.
 
 use crate::state::{Held, LockTable};
-use crate::{Acquire, LeaseId, LockName, Operation, Position, RequestId};
+use crate::{Acquire, Delivery, DeliveryState, LeaseId, LockName, Operation, Position, RequestId};
 
 /// To free this many names takes about as long as to change one lock.
 const NAMES_PER_LOCK: u64 = 64;
@@ -58,8 +58,20 @@ impl LockTable {
         match operation {
             Operation::Renew { leases } => leases.iter().all(|id| self.is_routine_renewal(*id)),
             Operation::Acquire(acquire) => self.is_in_queue(acquire),
+            Operation::ReportDeliveries {
+                deliveries,
+                state: DeliveryState::Ended,
+            } => deliveries.iter().all(|it| self.has_later_delivery(it)),
             _ => false,
         }
+    }
+
+    /// Whether the request still waits through a later delivery, so that the end of this one changes no queue.
+    fn has_later_delivery(&self, delivery: &Delivery) -> bool {
+        let lease = self.leases.get(&delivery.lease);
+        let waiting = lease.and_then(|it| it.waiting(&delivery.request));
+        let wait = waiting.and_then(|it| self.waits.get(&it.queued_position));
+        wait.is_some_and(|it| it.deliveries.last_open() > Some(delivery.position))
     }
 
     fn is_routine_renewal(&self, id: LeaseId) -> bool {

@@ -84,15 +84,18 @@ impl Specification {
             let (id, request) = (delivery.lease, delivery.request);
             let is_withdrawn = state == DeliveryState::Withdrawn;
             let may_release = is_withdrawn || state == DeliveryState::Abandoned;
+            let cancels_after_retries = self.model_version < 13;
             let Some(deliveries) = self.deliveries_of(id, request, may_release) else {
                 continue;
             };
+            let may_cancel =
+                cancels_after_retries || deliveries.is_last_and_open(delivery.position);
             deliveries.report(delivery.position, state);
             let is_unknown_to_client = !deliveries.can_have_told();
             if let Some(wait) = self.wait_mut(id, request) {
                 wait.connected.remove(&delivery.position);
                 let place = wait.place;
-                if is_withdrawn && is_unknown_to_client {
+                if is_withdrawn && may_cancel && is_unknown_to_client {
                     self.end_wait(place, WaitEnd::Cancelled);
                 }
             } else if is_unknown_to_client {

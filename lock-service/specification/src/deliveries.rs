@@ -44,6 +44,10 @@ impl Deliveries {
         }
     }
 
+    pub(crate) fn is_last_and_open(&self, delivery: Position) -> bool {
+        self.all.last() == Some(&(delivery, None))
+    }
+
     pub(crate) fn is_last_over(&self) -> bool {
         self.all.last().is_some_and(|(_, state)| state.is_some())
     }

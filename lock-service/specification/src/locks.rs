@@ -107,7 +107,7 @@ impl Specification {
                     DelayReason::MinimumHold => LockHeldReason::MinimumHold { remaining_ms },
                 }
             }
-            _ if queue_length > 0 => LockHeldReason::Queued,
+            _ if queue_length > 0 && !self.can_pass(request, None) => LockHeldReason::Queued,
             // Only requests of absent clients wait for the lock, but they still fix its limit of permits. Only
             // `CompareAndChange` gets here: an acquire has already been refused with `ModeMismatch`.
             _ if self.limit(lock).is_some_and(is_other_kind) => LockHeldReason::Queued,

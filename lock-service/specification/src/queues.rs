@@ -99,12 +99,48 @@ impl Specification {
         wait.deadline > self.clock && lease.is_some_and(|lease| lease.deadline > self.clock)
     }
 
+    fn is_first(&self, wait: &Wait, lock: &LockName) -> bool {
+        let queue = self.queue(lock);
+        queue.first().is_some_and(|first| first.place == wait.place)
+    }
+
+    /// Whether a semaphore has permits for the request beyond those that are reserved ahead of `place`. A request
+    /// reserves its permits while it is first in the queues of all its other locks. A new request has no `place`.
+    pub(crate) fn can_pass(&self, request: &LockRequest, place: Option<Position>) -> bool {
+        let (13.., Mode::Permits { permits, limit }) = (self.model_version, request.mode) else {
+            return false;
+        };
+        let mut needed = u64::from(permits);
+        for hold in self.holders(&request.lock) {
+            needed += u64::from(hold.mode.permits().unwrap_or(0));
+        }
+        for wait in self.queue(&request.lock) {
+            let is_ahead = place.is_none_or(|place| wait.place < place);
+            let (own, others): (Vec<_>, Vec<_>) =
+                (wait.acquire.locks.iter()).partition(|it| it.lock == request.lock);
+            if is_ahead && !wait.is_one_of && others.iter().all(|it| self.is_first(wait, &it.lock))
+            {
+                needed += u64::from(own[0].mode.permits().unwrap_or(0));
+            }
+        }
+        needed <= u64::from(limit)
+    }
+
     /// The locks that a waiting request can get now: all of them, or the first possible one if it wants only one.
     fn grantable_locks(&self, wait: &Wait) -> Option<Vec<LockRequest>> {
+        let follows_same = |request: &LockRequest| {
+            let mut ahead = self.queue(&request.lock);
+            ahead.retain(|other| other.place < wait.place);
+            ahead
+                .last()
+                .is_some_and(|it| it.acquire.locks == wait.acquire.locks)
+        };
+        let is_in_line =
+            wait.acquire.locks.len() > 1 && wait.acquire.locks.iter().any(follows_same);
+        let may_pass = !wait.is_one_of && !wait.is_passed_over() && !is_in_line;
         let can_have = |request: &LockRequest| {
-            self.queue(&request.lock)
-                .first()
-                .is_some_and(|first| first.place == wait.place)
+            (self.is_first(wait, &request.lock)
+                || may_pass && self.can_pass(request, Some(wait.place)))
                 && !self.delays.contains_key(&request.lock)
                 && self.has_room(request)
         };
@@ -118,14 +154,19 @@ impl Specification {
         is_grantable.then_some(locks)
     }
 
-    /// Grants every waiting request that can get its locks now, in the order of the lock names.
+    /// Grants every waiting request that can get its locks now, in the order of the lock names. Those that pass other
+    /// requests come last, oldest first.
     pub(crate) fn grant_waiters(&mut self) {
         loop {
             let next = self
                 .waits
                 .values()
                 .filter_map(|wait| Some((wait.place, self.grantable_locks(wait)?)))
-                .min_by_key(|(_, locks)| locks[0].lock.clone());
+                .min_by_key(|(place, locks)| {
+                    let wait = &self.waits[place];
+                    let passes = !locks.iter().all(|it| self.is_first(wait, &it.lock));
+                    (passes.then_some(*place), locks[0].lock.clone())
+                });
             let Some((place, locks)) = next else {
                 return;
             };

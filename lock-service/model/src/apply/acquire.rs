@@ -12,6 +12,7 @@ use super::lease::{check_limit, check_size};
 use crate::command::Needs;
 use crate::decided_requests::{Decided, RequestEnd};
 use crate::deliveries::Connections;
+use crate::reservations::Reserved;
 use crate::state::{Delay, DelayReason, Lease, Lock, Origin, Wait, WaitAdditions, WaitingRequest};
 use crate::waiters::PoolId;
 use crate::{
@@ -405,7 +406,10 @@ impl Transition<'_> {
 
     /// Whether a new request can get the lock now.
     fn is_free(&self, request: &LockRequest, lock: Option<&Lock>) -> bool {
-        lock.is_none_or(|lock| lock.is_grantable(request.mode) && self.table.head(lock).is_none())
+        let (name, mode, reserved) = (&request.lock, request.mode, &mut Reserved::default());
+        lock.is_none_or(|lock| {
+            lock.is_grantable(mode) && self.table.has_turn((name, lock), mode, None, reserved)
+        })
     }
 
     /// Returns a refusal if the lease already holds or waits for the lock, or if the mode does not fit the lock.
@@ -444,7 +448,7 @@ impl Transition<'_> {
     pub(super) fn refusal_if_held(&self, request: &LockRequest, lock: &Lock) -> Option<Refusal> {
         Some(Refusal::LockHeld {
             lock: request.lock.clone(),
-            reason: lock.obstacle(request.mode, None, self.table)?,
+            reason: lock.obstacle(&request.lock, request.mode, None, self.table)?,
             queue_length: self.table.queue_length(lock) as u64,
         })
     }

@@ -109,6 +109,10 @@ impl Transition<'_> {
             self.table.remember_first_token();
             self.table.remember_old_delays();
         }
+        if !old_rules.reserves_only_needed_permits() {
+            let semaphores = self.table.contenders.iter().map(|(name, _)| name.clone());
+            self.changed_queues.extend(semaphores);
+        }
         Ok(Response::ModelVersionRaised {
             model_version,
             repeated: model_version == current,

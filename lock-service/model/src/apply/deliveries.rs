@@ -87,8 +87,11 @@ impl Transition<'_> {
         Response::DeliveriesNoted
     }
 
-    /// Ends a delivery of the request that waits at `place`. A withdrawal of the only open delivery ends the request.
+    /// Ends a delivery of the request that waits at `place`. A withdrawal of the only open delivery ends the request,
+    /// unless there was a later delivery: its client knows the ids, and can retry again.
     fn end_waiting_delivery(&mut self, place: Position, delivery: Position, state: DeliveryState) {
+        let wait = self.table.waits.get(&place);
+        let is_last = wait.is_some_and(|it| it.deliveries.last_open() == Some(delivery));
         self.change_deliveries(place, |wait| {
             wait.connections.remove(delivery);
             if state == DeliveryState::Lost {
@@ -99,6 +102,7 @@ impl Transition<'_> {
         });
         let wait = self.table.waits.get(&place);
         if state == DeliveryState::Withdrawn
+            && (is_last || !self.table.rules().withdraws_only_last_deliveries())
             && wait.is_some_and(|it| it.deliveries.have_all_ended())
         {
             self.end_wait(place, WaitEnd::Cancelled);

@@ -248,9 +248,8 @@ impl Transition<'_> {
 
     /// Under load, a few tombstones are always overdue. Looks at no more than `most` of them.
     fn are_only_tombstones_overdue(&self, most: usize) -> bool {
-        let is_tombstone = |due: &Due| matches!(due, Due::Tombstone(_) | Due::Answer(_));
         let mut deadlines = self.table.deadlines.iter().take(most + 1);
-        let other = deadlines.find(|(at, due)| !self.table.is_past(*at) || !is_tombstone(due));
+        let other = deadlines.find(|(at, due)| !self.table.is_past(*at) || !due.is_memory());
         other.is_some_and(|(at, _)| !self.table.is_past(*at))
     }
 

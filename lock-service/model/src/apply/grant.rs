@@ -1,4 +1,4 @@
-//! Steps 2 and 4 of an entry: grants locks to the requests at the heads of the queues.
+//! Steps 2 and 4 of an entry: grants locks to the waiting requests whose turn it is.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,6 +7,7 @@ use super::Transition;
 use crate::command::Needs;
 use crate::deliveries::Deliveries;
 use crate::recent_changes::Subject;
+use crate::reservations::Reserved;
 use crate::restore_needs::blocking_ms;
 use crate::state::{Delay, DelayReason, Held, Hold, LastGrant, Origin, Wait, change_lock};
 use crate::{
@@ -44,10 +45,19 @@ impl<'a> Request<'a> {
     }
 }
 
+/// The requests that may have become grantable.
+struct Candidates {
+    /// The first lock of each request that is at the head of a changed queue.
+    heads: BTreeSet<LockName>,
+    /// Requests that may pass others in the queue of a semaphore.
+    passers: BTreeSet<Position>,
+    /// A grant changes only the reservations of later requests, so these sums stay valid.
+    reserved: Reserved,
+}
+
 impl Transition<'_> {
-    /// Grants requests at the heads of the changed queues, until no more can be granted. The requests are granted in
-    /// the order of the names of the first locks that they get. Each grant changes all queues of its request again.
-    /// Grants for which the entry has no room are left to a later one.
+    /// Grants requests of the changed queues, until no more can be granted. Each grant changes all queues of its request
+    /// again. Grants for which the entry has no room are left to a later one.
     pub(super) fn grant_waiters(&mut self) {
         if self.changed_queues.is_empty() {
             return;
@@ -55,14 +65,13 @@ impl Transition<'_> {
         let changed = std::mem::take(&mut self.changed_queues);
         self.changed_pools.clear();
         let mut own_heads_by_pool = BTreeMap::new();
-        let mut candidates: BTreeSet<LockName> = changed
-            .iter()
-            .filter_map(|lock| self.first_lock_of_head(lock))
-            .collect();
-        while let Some(lock) = candidates.pop_first() {
-            let Some((queued_position, locks)) = self.grantable_head(&lock) else {
-                continue;
-            };
+        let heads = changed.iter().filter_map(|it| self.first_lock_of_head(it));
+        let mut candidates = Candidates {
+            heads: heads.collect(),
+            passers: self.table.passers_after(&changed),
+            reserved: Reserved::default(),
+        };
+        while let Some((queued_position, locks)) = self.next_grant(&mut candidates) {
             if !self.has_room_for_grant(locks.len())
                 && let Some(first) = locks.first()
             {
@@ -77,8 +86,9 @@ impl Transition<'_> {
                 self.announce_end(&wait, queued_position, WaitEnd::GotOtherLock);
             }
             let Some(id) = wait.pool else {
-                let changed = wait.locks.iter();
-                candidates.extend(changed.filter_map(|it| self.first_lock_of_head(&it.lock)));
+                self.add_heads(wait.locks.iter().map(|it| &it.lock), &mut candidates);
+                let behind = self.table.behind_in_semaphores(queued_position, &wait);
+                candidates.passers.extend(behind);
                 continue;
             };
             // The free locks that this request could have got are candidates already, so the next request of a pool
@@ -91,7 +101,36 @@ impl Transition<'_> {
             let changed = own_heads
                 .iter()
                 .filter(|(head, _)| next.is_none_or(|next| *head < next));
-            candidates.extend(changed.filter_map(|(_, lock)| self.first_lock_of_head(lock)));
+            self.add_heads(changed.map(|(_, lock)| lock), &mut candidates);
+        }
+    }
+
+    /// Requests that are first in their queues go first, in the order of the names of their first locks. Then come
+    /// those that pass others, oldest first.
+    fn next_grant(&self, candidates: &mut Candidates) -> Option<(Position, Vec<LockRequest>)> {
+        while let Some(lock) = candidates.heads.pop_first() {
+            if let Some(grant) = self.grantable_head(&lock) {
+                return Some(grant);
+            }
+        }
+        while let Some(place) = candidates.passers.pop_first() {
+            if let Some(wait) = self.table.waits.get(&place)
+                && self.table.can_pass(place, wait, &mut candidates.reserved)
+                && self.check_token_limit(wait.locks.len() as u64).is_ok()
+            {
+                return Some((place, wait.locks.clone()));
+            }
+        }
+        None
+    }
+
+    fn add_heads<'n>(&self, locks: impl Iterator<Item = &'n LockName>, to: &mut Candidates) {
+        for name in locks {
+            if let Some(first) = self.first_lock_of_head(name) {
+                to.heads.insert(first);
+                let lock = self.table.locks.get(name);
+                to.passers.extend(lock.and_then(|it| self.table.head(it)));
+            }
         }
     }
 

@@ -12,6 +12,7 @@ mod queue;
 mod random_logs;
 mod reads;
 mod scripts;
+mod semaphores;
 mod snapshots;
 mod version_1;
 mod workload;

@@ -163,3 +163,77 @@ fn full_pool_refuses_and_soon_ends_when_it_is_overdue() {
     }
     assert!((30..40).contains(&entries), "{entries}");
 }
+
+/// Lets a new lease ask for these locks, and wait if necessary.
+fn ask(table: &mut LockTable, lease: u64, locks: &str) -> Response {
+    let mut command = run(&format!("acquire A {locks} as=r wait=60000"));
+    if let Operation::Acquire(acquire) = &mut command.operation {
+        acquire.lease = LeaseId(u128::from(lease).to_be_bytes());
+    }
+    apply(table, &command)
+}
+
+/// Returns the leases that get locks.
+fn revoke(table: &mut LockTable, lease: u64) -> Vec<u64> {
+    let lease = LeaseId(u128::from(lease).to_be_bytes());
+    let outcome = table.apply(next_entry(table, 0), &Operation::Revoke { lease }.into());
+    let granted = outcome.events.iter().filter_map(|event| match event.kind {
+        EventKind::Granted { lease, .. } => u128::from_be_bytes(lease.0).try_into().ok(),
+        _ => None,
+    });
+    let mut granted = Vec::from_iter(granted);
+    granted.dedup();
+    granted
+}
+
+#[test]
+fn a_hundred_waiters_of_one_tenant_block_nobody_and_do_not_starve() {
+    for slow in [
+        "slow api:1/10",
+        "slow:1/1 api:1/10",
+        "slow api:1/10 db:1/20",
+    ] {
+        let mut table = with_waiters(0);
+        for lease in 1..=101 {
+            ask(&mut table, lease, slow);
+        }
+        // The slow tenant holds one permit and reserves one. Other tenants get the rest, and keep them busy.
+        let other = |lease: u64| slow.replace("slow", &format!("tenant-{lease}"));
+        let mut holders = std::collections::VecDeque::from_iter(1_000..1_008);
+        for lease in holders.clone() {
+            let response = ask(&mut table, lease, &other(lease));
+            assert!(matches!(response, Response::Granted(_)), "{response:?}");
+        }
+        for turn in 1..=100 {
+            let new = 2_000 + turn;
+            let response = ask(&mut table, new, &other(new));
+            assert!(matches!(response, Response::Queued(_)), "{response:?}");
+            assert_eq!(revoke(&mut table, holders.pop_front().unwrap()), [new]);
+            holders.push_back(new);
+            assert_eq!(revoke(&mut table, turn), [turn + 1], "{slow}");
+            table.check().unwrap();
+        }
+    }
+}
+
+/// Measures how long another tenant takes to get a permit and give it back. Returns the fastest of many runs.
+fn fastest_permit(slow: &str, waiters: u64) -> Duration {
+    let mut table = with_waiters(0);
+    (1..=waiters).for_each(|lease| drop(ask(&mut table, lease, slow)));
+    let cycle = |lease| {
+        let started = Instant::now();
+        let response = ask(&mut table, lease, "api:1/10");
+        assert!(matches!(response, Response::Granted(_)), "{response:?}");
+        revoke(&mut table, lease);
+        started.elapsed()
+    };
+    (100_000..100_200).map(cycle).min().unwrap()
+}
+
+#[test]
+fn passing_a_long_queue_is_fast() {
+    for slow in ["slow api:1/10", "slow:1/2 api:1/10"] {
+        let (short, long) = (fastest_permit(slow, 10), fastest_permit(slow, 9_000));
+        assert!(long < short * 8, "{slow}: {long:?} instead of {short:?}");
+    }
+}

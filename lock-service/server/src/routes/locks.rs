@@ -249,8 +249,14 @@ pub(super) fn obstacle_to(
         && let (Some(first), Some(other)) = (lock.queue.first(), lock.first_waits_for)
         && other.lock != found.lock
     {
+        let is_shared_out = lock.limit.is_some() && table.rules().reserves_only_needed_permits();
+        let reserved = if is_shared_out {
+            "has too few permits that earlier requests have not reserved. Its queue begins with"
+        } else {
+            "is reserved for"
+        };
         found.detail = format!(
-            "{} is reserved for the first waiter (lease {}), which is also waiting for another lock",
+            "{} {reserved} the first waiter (lease {}), which is also waiting for another lock",
             found.lock, first.lease
         );
         if caller.may(Role::Read, other.lock.as_str()) {
