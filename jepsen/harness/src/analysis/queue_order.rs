@@ -3,7 +3,7 @@
 //! The log cannot show this: if a node wrongly reports that a client is gone, the specification skips that client, too.
 //! But each grant tells its client where the request joined the queue, and where it got the lock. A client that sent
 //! its request only once, and got the grant as the answer, was connected in between. Nobody may overtake it, unless the
-//! leader had a reason to count its node as lost.
+//! leader had a reason to count its node as lost, or unless it asks for permits and also waits for other locks.
 
 use std::ops::Range;
 
@@ -108,12 +108,22 @@ pub(super) fn read_grants(history: &History) -> Result<Vec<Granted<'_>>, Malform
     Ok(grants)
 }
 
+fn can_hold_together(one: Option<Mode>, other: Option<Mode>) -> bool {
+    match (one, other) {
+        (None | Some(Mode::Exclusive), _) | (_, None | Some(Mode::Exclusive)) => false,
+        (Some(Mode::Permits { permits, limit }), Some(Mode::Permits { permits: more, .. })) => {
+            limit.is_none_or(|limit| permits.saturating_add(more) <= limit)
+        }
+        _ => true,
+    }
+}
+
 pub(super) fn check(
     history: &History,
     faults: &[FaultRecord],
     samples: &[ClusterSample],
 ) -> Result<CheckReport, Malformed> {
-    let promise = "no request overtakes an earlier one whose client is connected to a healthy node";
+    let promise = "no request takes a lock or reserved permits from an earlier one whose client is connected to a healthy node";
     let mut report = CheckReport::new("queue order", promise);
     let grants = read_grants(history)?;
     let by_lock = grants
@@ -126,17 +136,21 @@ pub(super) fn check(
                 .map(move |lock| (&lock.name, (grant, lock.mode)))
         })
         .into_group_map();
-    let is_exclusive = |mode: Option<Mode>| mode.is_none_or(|mode| mode == Mode::Exclusive);
     for waiter in grants
         .iter()
         .filter(|grant| grant.is_connected_waiter(faults, samples))
     {
         report.examined += 1;
         for lock in &waiter.acquire.locks {
+            // A request for several locks reserves permits only at times, which its client cannot see.
+            let has_permits = matches!(lock.mode, Some(Mode::Permits { .. }));
+            if has_permits && waiter.acquire.locks.len() > 1 {
+                continue;
+            }
             // A node may answer with a later position than that of the grant. So two requests that can hold the lock
             // together show nothing.
             let overtaker = by_lock[&lock.name].iter().find(|(other, mode)| {
-                (is_exclusive(lock.mode) || is_exclusive(*mode))
+                !can_hold_together(lock.mode, *mode)
                     && waiter.queued < other.queued
                     && other.granted < waiter.granted
             });
@@ -218,6 +232,28 @@ mod tests {
                 expected,
                 "{lines:?}"
             );
+        }
+    }
+
+    #[test]
+    fn check_protects_only_permits_that_are_certainly_reserved() {
+        let permits =
+            |count| json!({"name": "api", "mode": "permits", "permits": count, "limit": 3});
+        let asking = |mut line: Line, locks: Json| {
+            line.2["value"] = json!({"lease": line.2["value"]["lease"], "locks": locks});
+            line
+        };
+        for (waits_for, later, expected) in [
+            (json!([permits(3)]), 1, 1),
+            (json!([permits(2)]), 1, 0),
+            (json!([permits(3), {"name": "tenant"}]), 1, 0),
+        ] {
+            let lines = [
+                asking(acquire("x", "", 10, 15), waits_for),
+                asking(acquire("y", "", 12, 14), json!([permits(later)])),
+            ];
+            let found = findings(&lines, &[], &samples(1, true));
+            assert_eq!(found, expected, "{lines:?}");
         }
     }
 
