@@ -16,6 +16,7 @@ use scopeguard::ScopeGuard;
 use crate::client::whole_milliseconds;
 use crate::jobs::wait_through_outages;
 use crate::keep_alive::{KeepAlive, check_ttl, revoke_in_background};
+use crate::local_deadline::is_fresh;
 use crate::periods::Wait;
 use crate::renewer::NewLease;
 use crate::retry::{AttemptLimit, Effect, Ids};
@@ -376,8 +377,8 @@ impl LockRequest {
     }
 
     /// Acquires the locks and keeps them until they are released, dropped or lost. If an answer is lost, the client
-    /// repeats the request on other nodes. After a wait or a repeat, the client does not know how old the grant is. So
-    /// it renews the lease once before this method returns.
+    /// repeats the request on other nodes. After that, or if the grant may be older than a third of the TTL, it
+    /// renews the lease once before this method returns.
     ///
     /// Locks are not reentrant. A second request for a lock that you hold waits or fails like any other client's, and
     /// the first [`LockGuard`] keeps the lock.
@@ -467,7 +468,7 @@ impl LockRequest {
             renew_after_ms: acquired.granted.renew_after_ms,
             owner: body.owner,
             holds: holds.clone(),
-            is_fresh: acquired.at_once,
+            is_fresh: acquired.is_fresh,
             // The lease ends when its locks are released.
             is_explicit: false,
         };
@@ -562,7 +563,7 @@ async fn acquire_in_session(
     };
     // The session's local deadline applies only to a fresh grant with the session's TTL. Otherwise a renewal must
     // tell how long the lease lives, and what it holds.
-    if !acquired.at_once || Duration::from_millis(acquired.granted.ttl_ms) != keep_alive.ttl {
+    if !acquired.is_fresh || Duration::from_millis(acquired.granted.ttl_ms) != keep_alive.ttl {
         tokio::time::timeout(client.request_timeout, keep_alive.renew_early())
             .await
             .map_err(|_| Error::Unknown {
@@ -619,9 +620,8 @@ struct Acquired {
     holds: Vec<LeaseHold>,
     /// When the attempt that was answered began.
     sent: BootTime,
-    /// Whether the locks were granted for a full TTL without a wait, and no earlier attempt can have had an effect. Only then can the
-    /// local deadline be counted from `sent`.
-    at_once: bool,
+    /// Whether the local deadline can be counted from `sent`, and most of the TTL is left.
+    is_fresh: bool,
     attempt: Option<Attempt>,
 }
 
@@ -679,11 +679,11 @@ impl Client {
                 break (holds, granted, attempt, answer);
             }
         };
+        let age = self.now().saturating_since(answer.sent);
         Ok(Acquired {
             holds,
-            at_once: answer.first_effect
-                && granted.position == granted.queued_position
-                && granted.remaining_ms >= granted.ttl_ms,
+            is_fresh: !answer.follows_unknown
+                && is_fresh(age, granted.ttl_ms, granted.remaining_ms),
             granted,
             sent: answer.sent,
             attempt,

@@ -69,7 +69,7 @@ impl KeepAlive {
             position: Arc::clone(&renewer.position),
             stopped: renewer.stopped.clone(),
         };
-        keep_alive.renewal_loop.add(renewer);
+        keep_alive.renewal_loop.add(renewer, client.now());
         Ok(keep_alive)
     }
 
@@ -114,8 +114,10 @@ impl KeepAlive {
     /// Stops renewing. From now on the lease counts as lost, even before the loop has removed it.
     pub(crate) fn stop(&self) {
         self.disable_revoke();
-        self.stopped.cancel();
-        self.renewal_loop.remove(self.id);
+        if !self.stopped.is_cancelled() {
+            self.stopped.cancel();
+            self.renewal_loop.remove(self.id);
+        }
     }
 }
 

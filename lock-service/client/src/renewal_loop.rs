@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -39,13 +39,27 @@ pub(crate) struct RenewalLoops {
 #[derive(Debug, Clone)]
 pub(crate) struct RenewalLoop {
     messages: UnboundedSender<Message>,
+    /// The task owns it, so that holders see a loss if the runtime stops.
+    inbox: Weak<Mutex<Inbox>>,
     pub(crate) runtime: Handle,
     _thread: Option<Arc<RenewalThread>>,
 }
 
+/// New leases wait here until the task next runs. Most are released before that, and never wake its thread.
+#[derive(Debug)]
+struct Inbox {
+    leases: BTreeMap<LeaseId, Renewer>,
+    /// The task empties the inbox by this time.
+    wake_at: BootTime,
+    /// From when a new lease with a short TTL makes the loop connect. `None` if the loop shares the connections of the acquires.
+    connect_at: Option<BootTime>,
+}
+
 #[derive(Debug)]
 enum Message {
-    Add(Box<Renewer>),
+    /// The inbox has an earlier `wake_at`.
+    LookAtInbox,
+    Connect,
     Remove(LeaseId),
     RenewNow(LeaseId),
     Wake(BootTime, oneshot::Sender<()>),
@@ -99,13 +113,18 @@ impl RenewalLoop {
         )]
         let (sender, messages) = mpsc::unbounded_channel();
         let now = transport.clock.now();
+        let inbox = Arc::new(Mutex::new(Inbox {
+            leases: BTreeMap::new(),
+            wake_at: now + LONGEST_SLEEP,
+            connect_at: thread.is_some().then_some(now),
+        }));
         let task = Task {
             transport: Arc::clone(transport),
+            inbox: Arc::clone(&inbox),
             leases: BTreeMap::new(),
             sleepers: Vec::new(),
             requests: Vec::new(),
             wake_at: now + LONGEST_SLEEP,
-            connect_at: thread.is_some().then_some(now),
         };
         let timer = {
             let _context = runtime.enter();
@@ -114,17 +133,33 @@ impl RenewalLoop {
         runtime.spawn(task.run(messages, timer));
         Ok(Self {
             messages: sender,
+            inbox: Arc::downgrade(&inbox),
             runtime,
             _thread: thread,
         })
     }
 
-    pub(crate) fn add(&self, renewer: Renewer) {
-        self.send(Message::Add(Box::new(renewer)));
+    pub(crate) fn add(&self, lease: Renewer, now: BootTime) {
+        let Some(inbox) = self.inbox.upgrade() else {
+            return;
+        };
+        let mut inbox = inbox.lock();
+        if !lease.has_time_to_connect() && inbox.connect_at.is_some_and(|time| time <= now) {
+            inbox.connect_at = Some(now + CONNECT_INTERVAL);
+            self.send(Message::Connect);
+        }
+        if lease.next_event() < inbox.wake_at {
+            inbox.wake_at = lease.next_event();
+            self.send(Message::LookAtInbox);
+        }
+        inbox.leases.insert(lease.id, lease);
     }
 
     pub(crate) fn remove(&self, lease: LeaseId) {
-        self.send(Message::Remove(lease));
+        let inbox = self.inbox.upgrade();
+        if inbox.is_some_and(|it| it.lock().leases.remove(&lease).is_none()) {
+            self.send(Message::Remove(lease));
+        }
     }
 
     pub(crate) fn renew_now(&self, lease: LeaseId) {
@@ -154,14 +189,13 @@ struct Request {
 
 struct Task {
     transport: Arc<Transport>,
+    inbox: Arc<Mutex<Inbox>>,
     leases: BTreeMap<LeaseId, Renewer>,
     sleepers: Vec<(BootTime, oneshot::Sender<()>)>,
     /// Requests run side by side, so that no lease waits for the commit of another request.
     requests: Vec<Request>,
     /// Nothing is due before this time.
     wake_at: BootTime,
-    /// From when a new lease with a short TTL makes the loop connect. `None` if the loop shares the connections of the acquires.
-    connect_at: Option<BootTime>,
 }
 
 impl Task {
@@ -177,8 +211,9 @@ impl Task {
                     self.handle_answer(ids, answer);
                 }
                 () = timer.sleep_until(wake_at) => {
+                    self.empty_inbox();
                     let now = self.transport.clock.now();
-                    if now < self.wake_at {
+                    if now < wake_at {
                         // A timer that ends early may be broken. So renew now, and let other tasks run.
                         self.leases.values_mut().for_each(|lease| lease.renew_now(now));
                         tokio::task::yield_now().await;
@@ -204,17 +239,18 @@ impl Task {
         Poll::Pending
     }
 
+    fn empty_inbox(&mut self) {
+        let mut inbox = self.inbox.lock();
+        self.wake_at = self.wake_at.min(inbox.wake_at);
+        // `append` would rebuild the whole map.
+        self.leases.extend(std::mem::take(&mut inbox.leases));
+    }
+
     fn handle_message(&mut self, message: Message) {
+        self.empty_inbox();
         match message {
-            Message::Add(lease) => {
-                self.wake_at = self.wake_at.min(lease.next_event());
-                let now = self.transport.clock.now();
-                if !lease.has_time_to_connect() && self.connect_at.is_some_and(|time| time <= now) {
-                    self.connect_at = Some(now + CONNECT_INTERVAL);
-                    self.transport.connect_in_background();
-                }
-                self.leases.insert(lease.id, *lease);
-            }
+            Message::LookAtInbox => {}
+            Message::Connect => self.transport.connect_in_background(),
             Message::Remove(id) => drop(self.leases.remove(&id)),
             Message::RenewNow(id) => {
                 if let Some(lease) = self.leases.get_mut(&id) {
@@ -252,9 +288,12 @@ impl Task {
                 });
             }
         }
-        let events = self.leases.values().map(Renewer::next_event);
+        let mut inbox = self.inbox.lock();
+        let leases = self.leases.values().chain(inbox.leases.values());
+        let events = leases.map(Renewer::next_event);
         let sleepers = self.sleepers.iter().map(|(time, _)| *time);
         self.wake_at = events.chain(sleepers).fold(now + LONGEST_SLEEP, Ord::min);
+        inbox.wake_at = self.wake_at;
     }
 
     /// Sessions have taken more locks than their last answers named. Raises the estimates until only half of these

@@ -94,8 +94,8 @@ pub(crate) struct Answer {
     pub(crate) reply: Reply,
     /// When the attempt that was answered began.
     pub(crate) sent: BootTime,
-    /// Whether no earlier attempt can have had an effect.
-    pub(crate) first_effect: bool,
+    /// Whether the outcome of an earlier attempt is unknown. A faulty proxy could deliver that attempt's response now.
+    pub(crate) follows_unknown: bool,
 }
 
 /// How long one attempt may take, in this client (`local`) and on the server.
@@ -165,6 +165,7 @@ pub(crate) struct Call<'a> {
     contacted: bool,
     /// When the first attempt began that may have had an effect.
     uncertain_since: Option<BootTime>,
+    has_unknown_attempt: bool,
     failures: Vec<AttemptFailure>,
     /// The last temporary rejection that all nodes would give, such as an exceeded quota.
     rejection: Option<Box<Problem>>,
@@ -239,6 +240,7 @@ impl<'a> Call<'a> {
             turn: None,
             contacted: false,
             uncertain_since: None,
+            has_unknown_attempt: false,
             failures: Vec::new(),
             rejection: None,
             authenticated: false,
@@ -373,7 +375,7 @@ impl<'a> Call<'a> {
                                 return Ok(Answer {
                                     reply,
                                     sent,
-                                    first_effect: self.uncertain_since.is_none(),
+                                    follows_unknown: self.has_unknown_attempt,
                                 });
                             }
                             ReplyMeaning::Refused(problem) => {
@@ -527,6 +529,7 @@ impl<'a> Call<'a> {
         tracing::debug!(endpoint = %self.transport.endpoints[endpoint], reason, "attempt failed");
         if failure.uncertain && self.effect != Effect::Read {
             self.record_effect(sent);
+            self.has_unknown_attempt = true;
         }
         // If the whole cluster rejects such requests, this node is not at fault.
         if !failure.of_cluster {

@@ -11,6 +11,7 @@ use scopeguard::ScopeGuard;
 
 use crate::client::whole_milliseconds;
 use crate::keep_alive::{KeepAlive, View, check_ttl, revoke_in_background};
+use crate::local_deadline::is_fresh;
 use crate::renewer::NewLease;
 use crate::retry::{Effect, Ids};
 use crate::transport::WireRequest;
@@ -133,7 +134,11 @@ impl SessionRequest {
             renew_after_ms: created.renew_after_ms,
             owner: self.owner,
             holds: Vec::new(),
-            is_fresh: client.now() <= sent + ttl / 3 && created.remaining_ms >= created.ttl_ms,
+            is_fresh: is_fresh(
+                client.now().saturating_since(sent),
+                created.ttl_ms,
+                created.remaining_ms,
+            ),
             is_explicit: true,
         };
         let keep_alive = KeepAlive::start(&client, lease).await?;
