@@ -114,3 +114,73 @@ fn renewals_share_log_entries_except_after_a_grant() {
         assert!(indexes.len() <= 15, "{indexes:?}");
     });
 }
+
+/// The number of entries that the leader adds to its log during `time`.
+async fn count_entries(cluster: &Cluster, time: Duration) -> u64 {
+    let leader = cluster.leader().await;
+    let last = || cluster.progress(leader).unwrap().last_log_index.unwrap();
+    let before = last();
+    sleep(time).await;
+    last() - before
+}
+
+#[test]
+fn idle_clients_of_all_nodes_share_ten_entries_a_second() {
+    script(3, async |cluster| {
+        let held = cluster.at(0).take("job", 1).await;
+        let mut standbys = Vec::new();
+        for number in 0..90 {
+            sleep(millis(23)).await;
+            let client = cluster.at(number % 3).with_timeout(seconds(2));
+            standbys.push(tokio::spawn(async move {
+                let request = Acquire::waiting("job-0");
+                loop {
+                    let response = client.acquire(&request).await;
+                    response.expect_problem(409, "still_waiting");
+                }
+            }));
+        }
+        sleep(seconds(3)).await;
+        let entries = count_entries(cluster, seconds(5)).await;
+        assert!(entries <= 55, "{entries}");
+        assert!(standbys.iter().all(|it| !it.is_finished()));
+        cluster.at(0).assert_holds(&held[0]).await;
+    });
+}
+
+#[test]
+fn tombstones_need_no_entries_of_their_own() {
+    script(3, async |cluster| {
+        let client = cluster.at(0);
+        for number in 0..100 {
+            let grant = client
+                .granted(&Acquire::new(&format!("job-{number}")))
+                .await;
+            client.release(&grant).await;
+            sleep(millis(50)).await;
+        }
+        sleep(seconds(22)).await;
+        // The usual ticks come every 400 ms.
+        let entries = count_entries(cluster, seconds(10)).await;
+        assert!(entries <= 25, "{entries}");
+        assert_eq!(count_entries(cluster, seconds(2)).await, 0);
+    });
+}
+
+#[test]
+fn handoff_after_a_short_wait_takes_one_commit() {
+    script(3, async |cluster| {
+        let _far = cluster.slow_down(&NODES, Slow::RoundTrips(300));
+        let request = || cluster.real_client().lock("job").wait(seconds(60));
+        let holder = request().acquire().await.unwrap();
+        let next = tokio::spawn(request().acquire());
+        // The waiter is in its second poll by then.
+        sleep(seconds(3)).await;
+        let leader = cluster.leader().await;
+        let applied = || cluster.progress(leader).unwrap().applied_index;
+        holder.release().await.unwrap();
+        let released_at = applied();
+        let next = within(millis(200), "the handoff", next).await.unwrap();
+        assert!(next.is_ok() && applied() == released_at);
+    });
+}

@@ -149,9 +149,15 @@ impl Ticker {
     fn next_action(&self) -> Action {
         // Until the pause is computed below, every new deadline fires the timer, so that none is missed.
         self.deadline_timer.set(Timestamp(u64::MAX));
-        let (version, next_deadline) = self
-            .node
-            .read(|machine| (machine.table.model_version(), machine.table.next_deadline()));
+        let (version, has_deadline, urgent) = self.node.read(|machine| {
+            let table = &machine.table;
+            let has_deadline = table.next_deadline().is_some();
+            (
+                table.model_version(),
+                has_deadline,
+                table.next_urgent_deadline(),
+            )
+        });
         if version.is_none() {
             return Action::propose(Operation::Bootstrap {
                 cluster_id: ClusterId(self.node.cluster_id().0.to_be_bytes()),
@@ -163,12 +169,14 @@ impl Ticker {
         if let Some(command) = self.initial_admin_command() {
             return Action::propose(command);
         }
-        let Some(next_deadline) = next_deadline else {
+        if !has_deadline {
             return Action::Wait(IDLE_INTERVAL);
-        };
+        }
         if self.is_date_wrong() {
             return Action::propose(Operation::SetWallClock { unix_ms: unix_ms() });
         }
+        // Tombstones go with the entries that come anyway.
+        let next_deadline = urgent.unwrap_or(Timestamp::NEVER);
         let due_in = Duration::from_millis(self.clock.estimate().ms_until(next_deadline));
         let silent = self.clock.last_applied_at().elapsed();
         let pause = due_in

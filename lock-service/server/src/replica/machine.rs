@@ -92,7 +92,7 @@ impl StateMachine for LockMachine {
         self.context.clock.record_applied(self.table.clock());
         self.context
             .deadline_timer
-            .update(self.table.next_deadline());
+            .update(self.table.next_urgent_deadline());
         // Update the access tokens now, before any client learns that they have changed.
         self.context.auth.update_from(&self.table);
         if std::mem::take(&mut self.is_restored) {
@@ -191,7 +191,9 @@ impl StateMachine for LockMachine {
     fn restore(&self, snapshot: &mut dyn Read) -> io::Result<Self> {
         let table = LockTable::read(&mut BufReader::new(snapshot)).map_err(io::Error::other)?;
         self.context.clock.record_applied(table.clock());
-        self.context.deadline_timer.update(table.next_deadline());
+        self.context
+            .deadline_timer
+            .update(table.next_urgent_deadline());
         self.context.auth.update_from(&table);
         self.context.watched_locks.notify_state_replaced();
         self.context.new_events.notify_one();

@@ -65,7 +65,7 @@ impl DeadlineTimer {
         self.earlier.notified().await;
     }
 
-    /// Reports the next deadline of the table.
+    /// Reports the next urgent deadline of the table.
     pub fn update(&self, next_deadline: Option<Timestamp>) {
         let Some(deadline) = next_deadline else {
             return;

@@ -163,7 +163,7 @@ impl Service {
         let mut limit = self.node.time_limit(FIRST_PROPOSAL_TIMEOUT);
         let deadline_in = |limit| deadline.min(Instant::now() + limit).into_std();
         // A retry is safe: a late or repeated report closes only its own deliveries.
-        while let Err(error) = self.node.propose(&command, deadline_in(limit)).await {
+        while let Err(error) = self.submit(&command, deadline_in(limit), None).await {
             if error.retry() == Retry::Never || Instant::now() + RETRY_PAUSE > deadline {
                 tracing::info!(%error, "cannot tell the cluster that clients have disconnected");
                 return;

@@ -41,23 +41,13 @@ impl CommandTurn {
 }
 
 impl Service {
-    /// A light command needs no turn, and waits only if it is [routine](super::routine). Keep the result until the
-    /// command is applied.
+    /// A light command needs no turn. Keep the result until the command is applied.
     pub(super) async fn wait_to_propose(
         &self,
         command: &Command,
         deadline: Instant,
     ) -> Result<Option<CommandTurn>, Failure> {
-        let (work, is_routine) = self.read(|table| {
-            let work = table.work_of(&command.operation);
-            (
-                work,
-                !is_heavy(work) && table.is_routine(&command.operation),
-            )
-        });
-        if is_routine {
-            self.routine.join(deadline).await;
-        }
+        let work = self.read(|table| table.work_of(&command.operation));
         if !is_heavy(work) {
             return Ok(None);
         }

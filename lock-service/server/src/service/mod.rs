@@ -15,7 +15,6 @@ mod heavy;
 mod memory_limit;
 mod open_delivery;
 mod renew;
-mod routine;
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -23,7 +22,7 @@ use std::time::Instant;
 use lock_api::{Consistency, ErrorCode, Position, Problem};
 use lock_model::{Command, EntryOutcome, LockTable, ModelVersion, Operation, Response};
 use parking_lot::Mutex;
-use raft_core::Node;
+use raft_core::{Node, ProposeError, TraceContext};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info_span};
@@ -36,7 +35,6 @@ pub use self::compare::{Decision, SeenLock, Taker};
 use self::deliveries::Agendas;
 pub use self::memory_limit::MemoryLimit;
 pub use self::renew::RenewalPace;
-use self::routine::RoutineGroups;
 use crate::cluster_clock::whole_ms;
 use crate::events::{EventBroadcaster, Filter, Watch};
 use crate::http::problem::{Failure, refused};
@@ -44,7 +42,7 @@ use crate::replica::machine::LockMachine;
 use crate::replica::model_raise::LOWEST_SERVED;
 use crate::replica::waiters::Waiters;
 use crate::telemetry::traces::current_context;
-use crate::throttle::Throttles;
+use crate::throttle::{Throttles, is_heavy};
 
 /// How many backups a node can write at the same time. Each backup keeps a frozen state in memory.
 const MAX_BACKUPS: usize = 2;
@@ -69,7 +67,6 @@ pub struct Service {
     pub waiters: Waiters,
     agendas: Agendas,
     pub throttles: Arc<Throttles>,
-    routine: RoutineGroups,
     pub events: EventBroadcaster,
     /// The time at which the last successful linearizable read began.
     confirmed_at: Mutex<Option<Instant>>,
@@ -98,7 +95,6 @@ impl Service {
             waiters,
             agendas: Agendas::default(),
             throttles,
-            routine: RoutineGroups::default(),
             events,
             confirmed_at: Mutex::new(None),
             ticked_at: tokio::sync::Mutex::new(None),
@@ -180,10 +176,25 @@ impl Service {
     /// Like [`Self::propose`], but a refusal is an outcome like any other.
     async fn commit(&self, command: &Command, deadline: Instant) -> Result<EntryOutcome, Failure> {
         let _reserved = self.reserve_memory(command, deadline).await?;
-        let proposed = self
-            .node
-            .propose_traced(command, deadline, current_context());
-        Ok(proposed.await?.response)
+        Ok(self.submit(command, deadline, current_context()).await?)
+    }
+
+    /// Passes a command to Raft. No application waits for the routine commands of idle clients, so they share entries.
+    async fn submit(
+        &self,
+        command: &Command,
+        deadline: Instant,
+        trace: Option<TraceContext>,
+    ) -> Result<EntryOutcome, ProposeError> {
+        let operation = &command.operation;
+        let is_routine =
+            |table: &LockTable| table.is_routine(operation) && !is_heavy(table.work_of(operation));
+        let applied = if self.read(is_routine) {
+            self.node.propose_routine(command, deadline, trace).await
+        } else {
+            self.node.propose_traced(command, deadline, trace).await
+        };
+        Ok(applied?.response)
     }
 
     /// Checks that the lock table has model version `needed` or newer. A command must not be proposed before the table

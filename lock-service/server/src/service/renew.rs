@@ -55,10 +55,7 @@ impl Service {
         let command = Command::new(principal.cloned(), Operation::Renew { leases });
         let turn = self.wait_to_propose(&command, deadline).await?;
         let trace = current_context();
-        let propose = async || {
-            let proposed = self.node.propose_traced(&command, deadline, trace);
-            Ok(proposed.await?.response)
-        };
+        let propose = || self.submit(&command, deadline, trace);
         let outcome = commit_renewals(propose, || self.node.leader(), deadline.into()).await?;
         match outcome.response {
             Response::Renewed(renewals) => Ok((renewals, turn.and_then(CommandTurn::keep))),

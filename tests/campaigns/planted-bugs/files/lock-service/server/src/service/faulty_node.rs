@@ -47,6 +47,18 @@ impl FaultyNode {
         self.propose_traced(command, deadline, None).await
     }
 
+    pub async fn propose_routine(
+        &self,
+        command: &Command,
+        deadline: Instant,
+        trace: Option<TraceContext>,
+    ) -> Proposed {
+        if is_planted("renewal-before-commit") {
+            return self.propose_traced(command, deadline, trace).await;
+        }
+        self.node.propose_routine(command, deadline, trace).await
+    }
+
     pub async fn propose_traced(
         &self,
         command: &Command,
