@@ -45,14 +45,15 @@ async fn acquire_repeats_with_the_same_ids_and_renews_old_grants() {
     let no_leader: Answer = |_| problem("no_leader");
     let other_program: Answer = |_| Reaction::Answer(404, json!({"error": "not Palisade"}));
     let nonsense: Answer = |_| Reaction::Answer(200, json!({"granted": "perhaps"}));
-    let cases: [(&[Answer], bool, usize); 6] = [
+    let cases: [(&[Answer], bool, usize); 7] = [
         (&[], true, 0),
         // `no_leader` proves that the request had no effect, so the grant needs no renewal.
         (&[no_leader, no_leader], true, 0),
         (&[|_| Reaction::Drop], true, 1),
         (&[|_| problem("deadline_exceeded")], true, 1),
         (&[other_program, nonsense], true, 1),
-        (&[queued, queued, queued], false, 1),
+        (&[queued, queued, queued], false, 0),
+        (&[queued, |_| Reaction::Drop, queued], false, 1),
     ];
     for (first_answers, at_once, renewals) in cases {
         let answers = first_answers.to_vec();
