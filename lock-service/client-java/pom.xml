@@ -21,6 +21,8 @@
     <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <doclint>all,-missing</doclint>
+    <!-- HttpCore becomes a part of the module, so the descriptor must not require it. -->
+    <read.httpcore>--add-reads=palisade.client=ALL-UNNAMED</read.httpcore>
     <failIfNoTests>true</failIfNoTests>
     <surefire.timeout>900</surefire.timeout>
   </properties>
@@ -88,8 +90,15 @@
         <configuration><compilerArgs><arg>-Xlint:all,-classfile,-path</arg></compilerArgs></configuration>
         <executions>
           <execution>
+            <id>default-compile</id>
+            <configuration>
+              <compilerArgs combine.children="append"><arg>${read.httpcore}</arg></compilerArgs>
+            </configuration>
+          </execution>
+          <execution>
             <id>default-testCompile</id>
             <configuration>
+              <useModulePath>false</useModulePath>
               <compileSourceRoots>
                 <root>${project.basedir}/tests</root>
                 <root>${project.basedir}/examples</root>
@@ -104,6 +113,7 @@
         <artifactId>maven-surefire-plugin</artifactId>
         <version>3.7.0</version>
         <configuration>
+          <useModulePath>false</useModulePath>
           <!-- With an empty hosts file, no test asks the real DNS. -->
           <argLine>-Djdk.net.hosts.file=/dev/null</argLine>
         </configuration>
@@ -123,6 +133,7 @@
         <artifactId>maven-javadoc-plugin</artifactId>
         <version>3.12.0</version>
         <executions><execution><goals><goal>jar</goal></goals></execution></executions>
+        <configuration><additionalOptions>${read.httpcore}</additionalOptions></configuration>
       </plugin>
       <plugin>
         <artifactId>maven-shade-plugin</artifactId>
@@ -145,17 +156,13 @@
               <excludes><exclude>META-INF/MANIFEST.MF</exclude><exclude>META-INF/DEPENDENCIES</exclude></excludes>
             </filter>
           </filters>
-        </configuration>
-      </plugin>
-      <plugin>
-        <!-- The module descriptor comes last, because it must describe the jar with the relocated classes. -->
-        <groupId>org.moditect</groupId>
-        <artifactId>moditect-maven-plugin</artifactId>
-        <version>1.3.0.Final</version>
-        <executions><execution><phase>package</phase><goals><goal>add-module-info</goal></goals></execution></executions>
-        <configuration>
-          <overwriteExistingFiles>true</overwriteExistingFiles>
-          <module><moduleInfoFile>src/main/module/module-info.java</moduleInfoFile></module>
+          <transformers>
+            <!-- Shade drops every module descriptor. Ours lists no internal packages, so it stays valid. -->
+            <transformer implementation="org.apache.maven.plugins.shade.resource.IncludeResourceTransformer">
+              <resource>module-info.class</resource>
+              <file>${project.build.outputDirectory}/module-info.class</file>
+            </transformer>
+          </transformers>
         </configuration>
       </plugin>
     </plugins>
