@@ -32,6 +32,7 @@ LIBRARIES = {
     "typescript": Library("TypeScript", "palisade", CLIENT),
     "go": Library("Go", "palisade", CLIENT),
     "java": Library("Java", "palisade", CLIENT),
+    "rust": Library("Rust", "palisade", (*CLIENT, "list")),
     "cli": Library("`palisade`", "palisade", (*CLIENT, "list")),
     "redis": Library("redis-py", "palisade", MUTEX),
     "psycopg": Library("psycopg", "postgres", MUTEX),
@@ -72,6 +73,11 @@ def build_worker(library: str, programs: Path, folder: Path) -> str:
         case "go" | "etcd":
             command, package = [folder / library], "./palisade" if library == "go" else "./etcd"
             run("env", "CGO_ENABLED=0", "go", "build", "-o", *command, package, cwd=WORKERS / "go")
+        case "rust":
+            # The profile `release` does not optimise this client. `cargo run` replaces itself with the program.
+            options = ["--quiet", "--locked", "--profile=dist", "--package=lock-client", "--example=peer_worker"]
+            run("cargo", "build", *options)
+            command = ["cargo", "run", *options]
         case "java" | "curator":
             command = ["java", "-cp", build_java(folder), "PalisadeWorker" if library == "java" else "CuratorWorker"]
     return shlex.join(map(str, command))

@@ -24,6 +24,7 @@ PEERS = {
     "typescript": "pg",
     "go": "etcd",
     "java": "curator",
+    "rust": "etcd",
     "cli": "etcdctl",
     "redis": "psycopg",
 }
