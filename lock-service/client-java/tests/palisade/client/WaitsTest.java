@@ -10,9 +10,12 @@ import static palisade.client.ScriptedNodes.STILL_WAITING;
 import static palisade.client.TestCluster.TEST_TIMEOUT;
 import static palisade.client.TestCluster.eventually;
 
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.regex.Pattern;
 import org.junit.jupiter.api.Test;
 import palisade.client.ScriptedNodes.Answer;
 
@@ -36,6 +39,19 @@ class WaitsTest {
                 return null;
             });
             assertTrue(mayWait(nodes, client.lock("a")));
+        }
+    }
+
+    @Test
+    void a_wait_begins_although_responses_are_slow() throws Exception {
+        try (var node = new RawServer((head, _) -> {
+            var timeout = Pattern.compile("palisade-timeout-ms: (\\d+)").matcher(head);
+            Thread.sleep(timeout.find() ? Long.parseLong(timeout.group(1)) + 700 : 0);
+            return RawServer.response(409, "{\"granted\":false}");
+        }); var client = node.client().build()) {
+            var body = new HashMap<String, Object>(Map.of("lease", Lease.newId()));
+            Call first = client.call("/v1/acquire", body).beginningWait(BootClock.now() + TEST_TIMEOUT);
+            assertEquals(false, first.answer().get("granted"));
         }
     }
 

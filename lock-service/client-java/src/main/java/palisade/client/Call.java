@@ -45,12 +45,10 @@ class Call {
     private static final int SLOW_ANSWERS = 2;
     private static final long SLOW_ATTEMPT_TIMEOUT = 3_000;
     /**
-     * The first request of a wait is about as short as one that does not wait, because the lock may be free and the node
-     * hung. But if the lock is held, the node uses all its time. So the attempt is this much longer, and leaves at least
-     * {@code MIN_RESPONSE_TIME} for the network.
+     * The first request of a wait is as short as one that does not wait, because the lock may be free and the node hung.
+     * But if the lock is held, the node uses all its time. So it gets this much less, which is left for the network.
      */
-    private static final long FIRST_POLL_EXTRA = 250;
-    private static final long MIN_RESPONSE_TIME = 500;
+    private static final long RESPONSE_TIME = ATTEMPT_TIMEOUT / 3;
     /** A request that does not wait must not be repeated for longer, because the cluster forgets ended leases. */
     private static final long MAX_REPEAT_TIME = 15_000;
     /**
@@ -111,6 +109,8 @@ class Call {
     private long failingSince;
     /** How many attempts in a row failed because the client did not accept the node's certificate. */
     private int untrustedInRow;
+    /** What the first request of a wait gets beyond {@link #RESPONSE_TIME}. Each timeout adds to it. */
+    private long extraResponseTime;
     /** How many attempts count towards {@link #SLOW_ANSWERS}. */
     private int slowAnswers;
     /** When the first attempt was sent. {@code sent} is the same for the latest attempt. */
@@ -334,12 +334,12 @@ class Call {
         if (slowAnswers >= SLOW_ANSWERS) {
             attempt = Math.max(attempt, SLOW_ATTEMPT_TIMEOUT);
         }
-        return Math.min(left, attempt + (waitUntil != 0 ? FIRST_POLL_EXTRA : wait));
+        return Math.min(left, attempt + (waitUntil != 0 ? extraResponseTime : wait));
     }
 
     /** Returns the node's timeout, so that its response arrives before the client would close the connection. */
     private long nodeTimeout(long limit) {
-        long margin = waitUntil != 0 ? Math.min(Math.max(limit / 4, MIN_RESPONSE_TIME), limit / 2) : Math.min(limit / 10, 1_000);
+        long margin = waitUntil != 0 ? Math.min(RESPONSE_TIME + extraResponseTime, limit * 2 / 3) : Math.min(limit / 10, 1_000);
         return Math.max(limit - margin, 1);
     }
 
@@ -371,6 +371,9 @@ class Call {
             boolean isUntrusted = causeOf(error) instanceof CertificateException;
             untrustedInRow = isUntrusted ? untrustedInRow + 1 : 0;
             wasCut = isCut(error);
+            if (causeOf(error) instanceof SocketTimeoutException) {
+                extraResponseTime = Math.min(extraResponseTime + 2 * RESPONSE_TIME, 2 * ATTEMPT_TIMEOUT);
+            }
             maybeApplied |= !(error instanceof Exchange.NotConnected);
             recordFailure(node, reason(error), limit);
             if (!isRenewal && wait == 0) {
