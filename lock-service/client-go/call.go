@@ -39,7 +39,8 @@ const (
 	maxRetryBurst    = 30
 	retriesPerSecond = 10
 	// How many requests may run at the same time, each on its own connection. Further requests wait in the client.
-	// Urgent requests have as many turns again. Renewals, and requests that wait at a node for a lock, do not count.
+	// Urgent requests have as many turns again, and so have the reads of obstacles. Renewals, and requests that wait at a
+	// node for a lock, do not count.
 	maxRequests = 64
 	// An acquire that may queue counts as waiting once it has had no response for this long.
 	queuedAfter = 100 * time.Millisecond
@@ -71,6 +72,8 @@ type request struct {
 	// Renewals and releases do not use the retry budget, because locks depend on them. Renewals also do not wait for
 	// the client's other requests.
 	isRenewal, isRelease bool
+	// The read of an obstacle must not wait behind the acquires that it explains, nor delay a release.
+	isObstacleRead bool
 	// If set, it learns after each failed delivery why no node has served the request so far.
 	onFailure func(error)
 }
@@ -190,6 +193,8 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 		turns := c.requests
 		if a.isRelease || a.uncertain { // Behind new acquires, these would keep locks held in vain.
 			turns = c.urgentRequests
+		} else if a.isObstacleRead {
+			turns = c.obstacleRequests
 		}
 		if a.err = a.takeTurn(ctx, turns); a.err != nil {
 			return 0, true

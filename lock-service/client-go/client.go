@@ -108,8 +108,10 @@ type Client struct {
 	slack  slack
 	budget budget
 	// Semaphores, each with room for maxRequests.
-	requests, urgentRequests chan struct{}
-	renewer                  *renewer
+	requests, urgentRequests, obstacleRequests chan struct{}
+	// The running *obstacleRead of each lock name.
+	obstacleReads sync.Map
+	renewer       *renewer
 	// Whether any node has ever served a request.
 	accepted atomic.Bool
 	// When Close has last returned. The program may use the client again afterwards.
@@ -184,6 +186,7 @@ func New(config Config) (*Client, error) {
 		freeing:     make(map[string]int),
 	}
 	c.urgentRequests = make(chan struct{}, maxRequests)
+	c.obstacleRequests = make(chan struct{}, maxRequests)
 	c.cleaned = sync.NewCond(&c.mutex)
 	c.renewer = newRenewer(c)
 	c.leader.preferred.Store(nodes[rand.N(len(nodes))])
@@ -317,15 +320,15 @@ type Holder struct {
 
 // Holders returns who holds the lock now. If the lock is used with [Client.Lead], its holder is the leader.
 func (c *Client) Holders(ctx context.Context, name string) ([]Holder, error) {
-	answer, err := c.view(ctx, name)
+	answer, err := c.call(ctx, viewRequest(name))
 	if err != nil {
 		return nil, err
 	}
 	return answer.Holders, nil
 }
 
-func (c *Client) view(ctx context.Context, name string) (*reply, error) {
-	return c.call(ctx, request{path: "/v1/locks?" + url.Values{"name": {name}}.Encode(), about: subject{lock: name}})
+func viewRequest(name string) request {
+	return request{path: "/v1/locks?" + url.Values{"name": {name}}.Encode(), about: subject{lock: name}}
 }
 
 // Verdict is what the cluster knows about a fencing token.

@@ -33,13 +33,41 @@ func (c *Client) watchObstacle(ctx context.Context, name string) *obstacle {
 	b.timer = time.AfterFunc(time.Until(deadline)-lead, func() {
 		// On a slow cluster, the request may not be in the queue yet. So read again.
 		for ; lead >= latestObstacleRead && sleep(ctx, time.Until(deadline)-lead) == nil && !b.isOver.Load(); lead /= 2 {
-			if view, err := c.view(ctx, name); err == nil && view.QueueLength > 0 && view.BlockedBy != "" {
+			if view, err := c.readObstacle(ctx, name); err == nil && view.QueueLength > 0 && view.BlockedBy != "" {
 				b.refusal.Store(refusalIn(view))
 				return
 			}
 		}
 	})
 	return b
+}
+
+// obstacleRead is a read of a lock, which all waits for this lock share.
+type obstacleRead struct {
+	// It is closed when view and err are set.
+	done chan struct{}
+	view *reply
+	err  error
+}
+
+// readObstacle reads a lock, or joins the read of it that is running. That read ends with the context of the wait that
+// began it. The other waits then get an error, and read again later.
+func (c *Client) readObstacle(ctx context.Context, name string) (*reply, error) {
+	stored, isRunning := c.obstacleReads.LoadOrStore(name, &obstacleRead{done: make(chan struct{})})
+	read := stored.(*obstacleRead)
+	if !isRunning {
+		r := viewRequest(name)
+		r.isObstacleRead = true
+		read.view, read.err = c.call(ctx, r)
+		c.obstacleReads.Delete(name)
+		close(read.done)
+	}
+	select {
+	case <-read.done:
+		return read.view, read.err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
 }
 
 func (b *obstacle) stop() {

@@ -127,7 +127,7 @@ func (f *follower) follow(ctx context.Context) {
 	var leaderToken int64
 	isFailing := false
 	for ctx.Err() == nil {
-		view, err := f.client.view(ctx, f.name)
+		view, err := f.client.call(ctx, viewRequest(f.name))
 		if err != nil {
 			if ctx.Err() == nil {
 				f.client.logRepeated(!isFailing, "cannot determine the leader of ", f.name, ": ", err)

@@ -1,0 +1,104 @@
+package palisade
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// nodeInMemory is a node without sockets, which works with synctest.
+type nodeInMemory func(*http.Request) (status int, body string)
+
+func (n nodeInMemory) RoundTrip(request *http.Request) (*http.Response, error) {
+	status, body := n(request)
+	if status == 0 {
+		return nil, io.ErrUnexpectedEOF
+	}
+	return &http.Response{StatusCode: status, Body: io.NopCloser(strings.NewReader(body))}, nil
+}
+
+func (n nodeInMemory) client(t *testing.T) *Client {
+	c, err := New(Config{Endpoints: []string{"http://127.0.0.1:7101"}, HTTPClient: &http.Client{Transport: n}, Timeout: Patience})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(c.Close)
+	return c
+}
+
+// nodeWithHeldLocks grants nothing. It calls onRead before it responds to the read of a lock.
+func nodeWithHeldLocks(onRead func(context.Context)) nodeInMemory {
+	return func(request *http.Request) (int, string) {
+		switch request.URL.Path {
+		case "/v1/acquire":
+			<-request.Context().Done()
+			return 0, ""
+		case "/v1/locks":
+			onRead(request.Context())
+			view := `{"position":"1.0","lock":%q,"holders":[{"token":7}],"queue_length":1,"blocked_by":"held"}`
+			return http.StatusOK, fmt.Sprintf(view, request.URL.Query().Get("name"))
+		}
+		return http.StatusNotFound, `{"code":"lease_not_found"}`
+	}
+}
+
+func TestABurstOfWaitsLearnsFromOneReadThatTheLockIsHeld(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const callers = 1000
+		var reads, held atomic.Int64
+		c := nodeWithHeldLocks(func(ctx context.Context) {
+			reads.Add(1)
+			_ = sleep(ctx, time.Millisecond)
+		}).client(t)
+		// The second burst must not use the result of the first.
+		for burst := int64(1); burst <= 2; burst++ {
+			var calls sync.WaitGroup
+			for range callers {
+				calls.Go(func() {
+					ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+					defer cancel()
+					if _, err := c.Lock(ctx, "a"); errors.Is(err, ErrHeld) && errors.Is(err, context.DeadlineExceeded) {
+						held.Add(1)
+					}
+				})
+			}
+			calls.Wait()
+			if held.Load() != burst*callers || reads.Load() != burst {
+				t.Fatalf("burst %d: %d calls got ErrHeld, after %d reads", burst, held.Load(), reads.Load())
+			}
+		}
+	})
+}
+
+func TestTheReadsOfManyWaitsAreLimitedAndDelayNoRelease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var reads atomic.Int64
+		c := nodeWithHeldLocks(func(ctx context.Context) {
+			reads.Add(1)
+			<-ctx.Done()
+		}).client(t)
+		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+		defer cancel()
+		var calls sync.WaitGroup
+		defer calls.Wait()
+		for number := range 1000 {
+			calls.Go(func() { _, _ = c.Lock(ctx, fmt.Sprint(number)) })
+		}
+		time.Sleep(400 * time.Millisecond)
+		if reads.Load() != maxRequests {
+			t.Errorf("%d reads are running", reads.Load())
+		}
+		began := time.Now()
+		if err := c.newLease(&order{}).revoke(t.Context(), "", now(), Patience); err != nil || time.Since(began) > 0 {
+			t.Errorf("the release took %v: %v", time.Since(began), err)
+		}
+	})
+}
