@@ -54,6 +54,8 @@ type request struct {
 	path string
 	// The body of a POST, which is sent as JSON. If it is nil, the request is a GET.
 	body any
+	// If set, it is called once, when the request first gets its turn, and may still change the body.
+	onFirstTurn func()
 	// What a reply must be about.
 	about subject
 	// When to give up. Default: after the client's timeout, which begins when the request is sent.
@@ -116,11 +118,6 @@ type call struct {
 // queue. Every error is an *Error.
 func (c *Client) call(ctx context.Context, r request) (*reply, error) {
 	a := &call{request: r, client: c, failures: make([]string, len(c.nodes))}
-	if r.body != nil {
-		if a.json, a.err = json.Marshal(r.body); a.err != nil {
-			return nil, &Error{kind: ErrRefused, detail: "the request cannot be sent", cause: a.err}
-		}
-	}
 	if a.attempt == 0 {
 		a.attempt = attemptTime
 	}
@@ -200,6 +197,11 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 			return 0, true
 		}
 		defer a.keepTurn(turns)()
+	}
+	if a.began == 0 {
+		if a.err = a.fixBody(); a.err != nil {
+			return 0, true
+		}
 	}
 	sent := now()
 	if a.began == 0 {
@@ -305,6 +307,20 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 		n.recordFailure()
 	}
 	return pause, false
+}
+
+// fixBody encodes the body that all attempts send.
+func (a *call) fixBody() (err error) {
+	if a.onFirstTurn != nil {
+		a.onFirstTurn()
+	}
+	if a.body == nil {
+		return nil
+	}
+	if a.json, err = json.Marshal(a.body); err != nil {
+		return &Error{kind: ErrRefused, detail: "the request cannot be sent", cause: err}
+	}
+	return nil
 }
 
 // takeTurn waits until the call may send a request. After an error, it has no turn.

@@ -2,10 +2,12 @@ package palisade
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -101,4 +103,51 @@ func TestTheReadsOfManyWaitsAreLimitedAndDelayNoRelease(t *testing.T) {
 			t.Errorf("the release took %v: %v", time.Since(began), err)
 		}
 	})
+}
+
+func TestTheTimeUntilTheFirstTurnCountsAgainstTheWait(t *testing.T) {
+	const delay = 20 * time.Millisecond
+	// synctest does not replace now, so real time has to pass.
+	realTime := time.NewTicker(time.Millisecond)
+	defer realTime.Stop()
+	letDelayPass := func() {
+		for until := now() + delay; now() < until; {
+			<-realTime.C
+		}
+	}
+	for wait, most := range map[time.Duration]time.Duration{delay: time.Millisecond, time.Hour: time.Hour - delay} {
+		synctest.Test(t, func(t *testing.T) {
+			var sent []int64
+			c := nodeInMemory(func(request *http.Request) (int, string) {
+				if request.URL.Path != "/v1/acquire" {
+					return http.StatusNotFound, `{"code":"lease_not_found"}`
+				}
+				var body order
+				if err := json.NewDecoder(request.Body).Decode(&body); err != nil {
+					t.Error(err)
+				}
+				letDelayPass()
+				switch sent = append(sent, body.WaitMS); len(sent) {
+				case 1:
+					return 0, ""
+				case 2:
+					return http.StatusAccepted, `{"code":"still_waiting","granted":false}`
+				}
+				return http.StatusGone, `{"code":"lease_ended","lease_end":"lease_revoked_by_id"}`
+			}).client(t)
+			for range maxRequests {
+				c.requests <- struct{}{}
+			}
+			var call sync.WaitGroup
+			call.Go(func() { _, _ = c.Lock(t.Context(), "a", Wait(wait)) })
+			synctest.Wait()
+			letDelayPass()
+			<-c.requests
+			call.Wait()
+			time.Sleep(2 * probeInterval) // The goroutine that probes the node must end within the bubble.
+			if len(sent) != 3 || sent[0] < 1 || sent[0] > most.Milliseconds() || slices.Min(sent) != slices.Max(sent) {
+				t.Errorf("a wait of %v sent wait_ms %v, want three times the same, from 1 to %d", wait, sent, most.Milliseconds())
+			}
+		})
+	}
 }

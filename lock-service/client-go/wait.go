@@ -153,12 +153,18 @@ func (c *Client) acquire(
 	if o.isJob {
 		call.path = "/v1/start"
 	}
-	wait := min(max(until-now(), time.Millisecond), longestWait)
+	body := o.body()
+	var wait time.Duration
 	if queue {
-		o.WaitMS = milliseconds(wait)
+		// In a burst, much of the wait may pass before the request has its turn.
+		call.onFirstTurn = func() {
+			wait = min(max(until-now(), time.Millisecond), longestWait)
+			body.WaitMS = milliseconds(wait)
+		}
 	}
-	call.body, undecidedID = o.body(), o.RequestID
+	call.body, undecidedID = &body, o.RequestID
 	answer, err := c.call(ctx, call)
+	call.onFirstTurn = nil // Each poll must have the same body.
 	for err == nil && !*answer.Granted {
 		if !isQueued {
 			// The cluster counts the wait from the first request, which may have waited for its turn in the client.
