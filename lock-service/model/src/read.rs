@@ -636,7 +636,7 @@ impl LockTable {
         }
     }
 
-    pub(crate) fn live_wait(&self, queued_position: Position) -> Option<&Wait> {
+    fn live_wait(&self, queued_position: Position) -> Option<&Wait> {
         self.waits
             .get(&queued_position)
             .map(Arc::as_ref)

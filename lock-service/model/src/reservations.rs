@@ -87,7 +87,7 @@ impl LockTable {
         };
         self.rules().reserves_only_needed_permits()
             && self.is_contender(place, wait)
-            && self.live_wait(place).is_some()
+            && self.is_live(wait)
             && wait.locks.iter().all(can_have)
     }
 

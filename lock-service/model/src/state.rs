@@ -662,8 +662,12 @@ impl LockTable {
             let lock = self.locks.get(&request.lock);
             lock.is_some_and(|it| it.is_grantable(request.mode) && self.head(it) == Some(place))
         };
-        let is_live = !self.is_past(wait.deadline) && self.live_lease(wait.lease).is_some();
-        (is_live && locks.iter().all(can_be_granted)).then_some(locks)
+        (self.is_live(wait) && locks.iter().all(can_be_granted)).then_some(locks)
+    }
+
+    /// Whether neither the request nor its lease is overdue.
+    pub(crate) fn is_live(&self, wait: &Wait) -> bool {
+        !self.is_past(wait.deadline) && self.live_lease(wait.lease).is_some()
     }
 
     pub(crate) fn lease_mut(&mut self, id: LeaseId) -> Option<&mut Lease> {
