@@ -28,7 +28,7 @@ import httpx
 
 import palisade
 from cluster import PATIENCE, eventually
-from palisade import _call, _delivery, _exchange, _pool
+from palisade import _call, _delivery, _exchange, _loop_connections, _pool
 from test_retries import GRANT, LEASE, STILL_WAITING, Nodes, complete
 
 VIEW = json.dumps({"lock": "a", "holders": [], "position": "1.0"}).encode()
@@ -415,6 +415,20 @@ class Tasks(Both, unittest.TestCase):
                 sent.append("closed")
 
         return Recording()
+
+    def test_plain_text_after_the_response_of_a_proxy_is_not_the_response_of_the_node(self):
+        def receive_more(connection, data):
+            """A loop may read several times before it wakes the task."""
+            receive(connection, data)
+            receive(connection, response(VIEW))
+
+        node, receive = WatchedNode(self, is_https=True), _loop_connections._Connection.data_received
+        with (
+            mock.patch.object(_loop_connections._Connection, "data_received", receive_more),
+            self.assertRaises(palisade.Unavailable) as failed,
+        ):
+            self.holders(node.url, proxy=f"http://127.0.0.1:{node.port}", ca=folder / "node.crt", timeout=2)
+        self.assertIn("before the TLS handshake", str(failed.exception))
 
     def test_own_transport_renews_after_another_loop_has_ended(self):
         def answer(_, path, __):

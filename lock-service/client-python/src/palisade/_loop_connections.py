@@ -85,6 +85,9 @@ class _Connection(asyncio.Protocol):
             tunnel = Tunnel(delivery, delivery.limit)
             while not tunnel.is_done:
                 tunnel.feed(await self.receive(tunnel))
+            # Plain text would later be read as the node's response.
+            if not self.is_silent():
+                raise ConnectionAbortedError("the proxy sent data or closed the tunnel before the TLS handshake")
         async with asyncio.timeout(target.connect):
             context, name = delivery.route.tls.context(), delivery.node.endpoint.host
             secure = await self._loop.start_tls(self._tcp, self, context, server_hostname=name)
