@@ -50,6 +50,8 @@ def complete(path: str, body: Request, reply: Request) -> Request:
     holds = [{"lock": lock["name"], "token": 7} for lock in body.get("locks", [{"name": "a"}])]
     fields: dict[str, Request] = {
         "/v1/acquire": {"lease": body["lease"], "request_id": body.get("request_id"), "locks": holds},
+        "/v1/start": {"lease": body["lease"], "request_id": body.get("request_id"), "locks": holds, "attempt": 1},
+        "/v1/finish": {"token": body.get("token"), "result": body.get("result")},
         "/v1/leases": {"lease": body["lease"]},
         "/v1/renew": {"holds": holds},
         "/v1/update": {"lock": "a"},

@@ -491,6 +491,9 @@ class Lease:
 
     def record_finish(self) -> None:
         self._result = None
+        if not self.options.metadata:
+            self.forget_secret()  # Unless it was created first, the lease has ended with its only hold.
+            self._caller_ends_until, self._caller_sends = 0.0, []
 
     def record_failed_finish(self, error: Refused | Unavailable, request: Request) -> LockLost | Unavailable:
         """Returns the error for the caller. It is never `Refused`, which would say that the work has not run."""
