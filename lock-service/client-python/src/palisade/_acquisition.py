@@ -24,6 +24,8 @@ from ._request import LEASE_IS_GONE, Json, Request
 LONGEST_POLL = 50.0
 # After this time, a caller that waits for a lock that it has acquired itself gets a warning.
 LONG_WAIT_FOR_ONESELF = 5.0
+# For how long a request that only seems to be queued is repeated while the nodes reject its access token.
+TOKEN_RETRY_TIME = 30.0
 IS_TAKEN = ("lock_held", "held_back")
 # The codes of a wait that ended early, because of an outage or because the cluster's settings limit its length.
 WAIT_IS_OVER = (*LEASE_IS_GONE, "grant_ended", "wait_timeout")
@@ -45,8 +47,12 @@ class Acquisition:
         # Whether the last request is in the queue, and whether one was given up that may have had an effect.
         self._is_queued = self._maybe_applied = False
         self._is_in_outage = False
-        # Since when the nodes have been rejecting the access token of a request that waits.
-        self._rejected_since = math.inf
+        # Whether the next acquire request does not wait, so that its refusal says why the lock is not free.
+        self._must_try = False
+        # When to queue again after the cluster has rejected a wait, for example because the queue was full.
+        self._queue_at = 0.0
+        # Until when a request that waits is repeated, if the nodes are rejecting its access token.
+        self._token_retry_until = math.inf
         # The last rejection that has said why the lock is not free, if that was the wait after a restore.
         self._restore: Refused | None = None
         # The secret and id of a request that was given up. The cluster may grant it after the outage.
@@ -80,7 +86,7 @@ class Acquisition:
         return self._request
 
     def record(self, reply: Json) -> None:
-        self._is_in_outage, self._rejected_since = False, math.inf
+        self._is_in_outage, self._token_retry_until = False, math.inf
         if self._renewal is not None:
             self._renewal.record(reply)
             self._finish()
@@ -107,7 +113,8 @@ class Acquisition:
             else:
                 self._abandoned = None  # If this refusal matters, the acquire gets it too.
         elif isinstance(error, Refused) and self._may_get_new_token(error):
-            self._resume_at = now() + 1
+            self._keep_waiting()
+            self._resume_at = min(now() + 1, self._until)
         else:
             self._begin_again(error)
 
@@ -126,12 +133,13 @@ class Acquisition:
         body |= {**self._options.request, **self._options.wanted, "request_id": self._lease.undecided}
         path = "/v1/acquire" if self._options.job is None else "/v1/start"
         # Only the cluster knows whether the caller's own locks are in the way: it may still grant a second shared lock.
-        if self._options.timeout == 0 or self._own_obstacle(_is_kept_by):
+        if self._options.timeout == 0 or self._must_try or self._own_obstacle(_is_kept_by):
+            self._must_try = False
             return Request(path, {**body, "wait_ms": 0}, traceparent=self._traceparent())
         return Request(path, body, may_wait_until=self._until, traceparent=self._traceparent())
 
     def _keep_waiting(self) -> None:
-        """The cluster has queued the request. From now on, its polls are long, and outlast outages."""
+        """The cluster has queued the request, or may have. From now on, its polls are long, and outlast outages."""
         if not self._is_queued and (request := self._request) is not None:
             self._is_queued, request.may_wait_until = True, None
             request.until = max(self._until, now()) + self._nodes.timeout
@@ -154,18 +162,24 @@ class Acquisition:
     def _may_get_new_token(self, error: Refused) -> bool:
         """While an access token is being replaced, the nodes may reject it for a while.
 
-        A request that waits is then repeated for one TTL, so that it keeps its place in the queue.
+        A request that waits is then repeated for up to one TTL, so that it keeps its place in the queue.
         """
-        has_waited = self._is_queued or (self._request is not None and self._request.seems_queued)
-        if not (has_waited and error.code == "unauthenticated" and self._nodes.credentials.has_file):
+        request, patience = self._request, self._options.ttl
+        if request is None or error.code != "unauthenticated" or not self._nodes.credentials.has_file:
             return False
-        self._rejected_since = min(self._rejected_since, now())
-        return now() < self._rejected_since + self._options.ttl
+        if not (self._is_queued or (request.may_wait_until is not None and error.maybe_applied)):
+            if not request.seems_queued:
+                return False
+            # A node also rejects a request that is in the queue, and a slow rejection of a wrong token looks the same.
+            patience = min(patience, TOKEN_RETRY_TIME)
+        self._token_retry_until = min(self._token_retry_until, now() + patience, self._until)
+        return now() < self._token_retry_until
 
     def _begin_again(self, error: Refused | Unavailable) -> None:
         """Prepares another acquire request, if the error allows one."""
         lease, body = self._lease, self._request and self._request.body
         was_try = bool(body and body.get("wait_ms") == 0)
+        retry_after = self._request.retry_after if self._request and self._request.may_wait_until else None
         if isinstance(error, Unavailable) or error.code not in DECISIONS:
             error.maybe_applied |= self._is_queued
         self._request, self._is_queued = None, False
@@ -179,16 +193,24 @@ class Acquisition:
             if lease.secret and lease.undecided:
                 self._abandoned = lease.secret, lease.undecided
             lease.end_later()  # Waiting for that would take the caller past its timeout.
-            self._wait_through_outage(error)
+            if retry_after is None or self._nodes.has_closed(lease.since):
+                self._wait_through_outage(error)
+            else:
+                # If only the queue is full, a try finds the lock taken, and the wait goes on. Other limits reject it.
+                self._maybe_applied |= error.maybe_applied
+                self._must_try, self._queue_at = True, now() + retry_after
         elif error.code in IS_TAKEN and was_try and now() < self._until:
             self._refuse_to_wait_for_oneself()
+            self._resume_at = min(self._queue_at, self._until)
         # If an administrator ended the lease, the client must not queue again.
         elif error.code not in WAIT_IS_OVER or error.problem.get("lease_end") == "lease_revoked_by_id":
             raise self._explain(error) from None
-        elif self._until - now() < 1:
-            raise self._explain(error) from None
-        else:
+        elif self._until - now() >= 1:
             self._resume_at = now() + random.random()
+        elif error.code in LEASE_IS_GONE and not was_try:
+            self._must_try = True  # The end of a lease does not say what blocks the lock, such as a restore.
+        else:
+            raise self._explain(error) from None
         self.must_end_lease = True
 
     def _wait_through_outage(self, error: Unavailable) -> None:

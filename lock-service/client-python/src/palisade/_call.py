@@ -166,9 +166,10 @@ class Call:
                 raise self._refused(reply)
         else:
             delivery.node.back_off(SHORT_BACKOFF)
+            failure = _failure_of_reply(status, reply)
             if reply.get("code") in REJECTIONS:
-                self._rejection = reply
-            self._plan_retry(delivery, _failure_of_reply(status, reply))
+                self._rejection, self._request.retry_after = reply, failure.pause
+            self._plan_retry(delivery, failure)
             if reply.get("code") == "deadline_exceeded" and delivery.limit >= ATTEMPT:
                 self._slow_answers += 1
                 if self._slow_answers == SLOW_ANSWERS:

@@ -80,6 +80,8 @@ class Request:
     since: float = field(default_factory=now)
     # Set by the call after each failed delivery: its error if it gave up now.
     failure: Unavailable | None = None
+    # Set by the call after a rejection because of a quota, a limit or a full disk: the pause that the node asks for.
+    retry_after: float | None = None
     # Set by the call of a release: until when it goes on at least, unless it is interrupted.
     busy_until: float = 0.0
 
