@@ -89,13 +89,23 @@ async function acquireWithRetries(
   // An aborted wait may still hold these locks. Let its release finish first.
   await cluster.waitForReleasesOf(wanted.names);
   let hasTried = false;
+  /** Whether the next request does not wait, so that its refusal says why the locks are not free. */
+  let mustTry = false;
+  /** When to queue again after the cluster has rejected a wait, for example because the queue was full. */
+  let queueAt = -Infinity;
   let outage: UnavailableError | undefined;
   /** A request that was given up. The background tries to cancel it for only one TTL, and an outage may be longer. */
   let abandoned: Json | undefined;
   for (;;) {
     signal?.throwIfAborted();
     // Only the cluster knows whether the caller's own locks are in the way: it may still grant a second shared lock.
-    const isTry = wanted.timeout === 0 || (!hasTried && lockHeldByCaller(cluster, wanted) !== undefined);
+    const isNested = !hasTried && lockHeldByCaller(cluster, wanted) !== undefined;
+    const isTry: boolean = wanted.timeout === 0 || mustTry || isNested;
+    const lastQueueAt = queueAt;
+    mustTry = false;
+    const onRejection = (pause: number): void => {
+      queueAt = now() + pause;
+    };
     const limit = outage ? until : Infinity;
     const requestId = randomUUID();
     let lease: Lease | undefined;
@@ -106,7 +116,7 @@ async function acquireWithRetries(
       lease = new Lease(renewer, wanted);
       wanted.ownLeaseIds?.add(lease.id);
       if (wanted.metadata) await createLease(wanted, lease, limit);
-      return await requestLocks(wanted, lease, requestId, isTry ? undefined : until, limit, signal);
+      return await requestLocks(wanted, lease, requestId, isTry ? undefined : { until, onRejection }, limit, signal);
     } catch (error) {
       const isDecided = error instanceof PalisadeError && !error.maybeApplied;
       // Unless it was created first, the lease ends with its only request.
@@ -121,6 +131,9 @@ async function acquireWithRetries(
         if (lease && !isDecided) abandoned = { lease: lease.secret, request_id: requestId };
         const isFirst = outage === undefined;
         outage = outage?.maybeApplied ? new UnavailableError(error.reason, true) : error;
+        // If only the queue is full, a try finds the locks held, and the wait goes on. Other limits reject it too.
+        mustTry = queueAt > lastQueueAt && !cluster.hasClosed(wanted.closing);
+        if (mustTry) continue;
         const isHopeless = cluster.hasClosed(wanted.closing) || (wanted.isJob && cluster.isMisconfigured);
         if (!wanted.throughOutages || left <= 0 || isHopeless) throw outage;
         // A job waits by default, so a wrong address must not go unnoticed.
@@ -131,10 +144,14 @@ async function acquireWithRetries(
       } else if (isTry && LOCK_HELD_CODES.includes(error.code) && left > 0) {
         throwIfCallerHoldsLock(cluster, wanted, error);
         hasTried = true;
+        if (queueAt > now()) await sleep(Math.min(queueAt - now(), left), signal);
         continue;
       } else {
         // If an administrator revoked the lease, the client must not join the queue again.
         const isOver = WAIT_ENDED_CODES.includes(error.code) && error.problem["lease_end"] !== "lease_revoked_by_id";
+        // The end of a lease does not say what blocks the locks, such as a restore.
+        mustTry = isOver && left < 1000 && !isTry && LEASE_GONE_CODES.includes(error.code);
+        if (mustTry) continue;
         if (!isOver || left < 1000) throw toClientError(error, wanted);
       }
       await sleep(Math.min(Math.random() * 1000, left), signal);
@@ -166,31 +183,33 @@ async function createLease(wanted: AcquireOptions, lease: Lease, limit: number):
 }
 
 /**
- * Requests the locks, and waits for them if there is a time `until`. A long wait is a series of HTTP requests, which all
+ * Requests the locks, and waits for them if there is a `waiting`. A long wait is a series of HTTP requests, which all
  * have the same body. For `limit`, see `quickOptions`.
  */
 async function requestLocks(
   wanted: AcquireOptions,
   lease: Lease,
   requestId: string,
-  until: number | undefined,
+  waiting: { until: number; onRejection: (pause: number) => void } | undefined,
   limit: number,
   signal: AbortSignal | undefined,
 ): Promise<Lock> {
   const { cluster } = lease;
+  const until = waiting?.until ?? 0;
   const path = wanted.isJob ? "/v1/start" : "/v1/acquire";
   const body = { ...wanted.leaseRequest, ...wanted.request, lease: lease.secret, request_id: requestId, wait_ms: 0 };
-  const waitLeft = (): number => Math.min(Math.max((until ?? 0) - now(), 1), MAX_WAIT);
+  const waitLeft = (): number => Math.min(Math.max(until - now(), 1), MAX_WAIT);
   const beforeFirstPoll = (): void => {
     body.wait_ms = Math.ceil(waitLeft());
   };
   const options = quickOptions(cluster, wanted, limit);
   let sent = now();
-  let reply = await cluster.call(path, body, until === undefined ? options : { ...options, beforeFirstPoll, signal });
+  const firstPoll = waiting && { beforeFirstPoll, onRejection: waiting.onRejection, signal };
+  let reply = await cluster.call(path, body, { ...options, ...firstPoll });
   if (reply["granted"] !== true) {
     // A node can hang after it has granted the lock. Short requests let the client learn of the grant soon.
     const wait = Math.min(waitLeft(), wanted.ttl / 2, MAX_POLL);
-    const polling = { ...options, until: Math.max(until ?? 0, now()) + cluster.timeout, wait, signal };
+    const polling = { ...options, until: Math.max(until, now()) + cluster.timeout, wait, signal };
     do {
       sent = now();
       reply = await cluster.call(path, body, polling).catch(throwAsUndecided);

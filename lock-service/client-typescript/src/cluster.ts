@@ -108,6 +108,8 @@ export interface CallOptions {
   readonly expected?: Expected;
   /** Learns after each failed delivery why no node has served the request so far. */
   readonly onFailure?: (error: Error) => void;
+  /** Learns of each rejection because of a quota, a limit or a full disk, with the pause that the node asks for. */
+  readonly onRejection?: (pause: number) => void;
   readonly traceparent?: string | undefined;
 }
 
@@ -277,6 +279,7 @@ export class Cluster {
       if (limit >= attempt || !failures.has(node)) failures.set(node, failure);
       maybeApplied ||= failure.maybeArrived && body !== undefined;
       options.onFailure?.(this.unavailableError(failures, maybeApplied));
+      if (failure.rejection) options.onRejection?.(failure.pause);
       if (failure.refusal) rejections += 1;
       // Another node may accept the access token, or this node may accept it later.
       const isRejected = failure.refusal && rejections >= this.nodes.length && !this.mayAccept(token);

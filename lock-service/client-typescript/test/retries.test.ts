@@ -11,13 +11,45 @@ import { GRANT, ScriptedNodes } from "./scripted-nodes.js";
 
 void test("an exceeded quota is both refused and unavailable, and lead keeps trying", async (t) => {
   const quota = { code: "quota_exceeded", retryable: true, outcome: "not_applied", retry_after_ms: 5000 };
-  let rejections = 2;
+  let rejections = 4;
   const nodes = await ScriptedNodes.start(t, 1, () => ((rejections -= 1) >= 0 ? [429, quota] : [200, GRANT]));
   const client = new Client(nodes.urls);
   const error = await client.lock("a").catch((error: unknown) => error);
   const kinds = [UnavailableError, RefusedError, LockHeldError].filter((kind) => error instanceof kind);
   assert.deepEqual([kinds, (error as RefusedError).code], [[UnavailableError, RefusedError], quota.code]);
   assert.equal(await client.lead("a", () => "led"), "led");
+});
+
+const HELD = { code: "lock_held", detail: "the lock is held" };
+const LIMIT_REACHED = { code: "limit_reached", retryable: true, outcome: "not_applied", retry_after_ms: 5000 };
+
+void test("a wait outlasts a full queue", async (t) => {
+  let rejections = 1;
+  const nodes = await ScriptedNodes.start(t, 1, ({ body }) => {
+    if (body["wait_ms"] === 0) return [409, HELD];
+    return (rejections -= 1) >= 0 ? [503, LIMIT_REACHED] : [200, GRANT];
+  });
+  await (await new Client(nodes.urls).lock("a")).release();
+});
+
+void test("a wait at a full queue ends as held, even after a lost response", async (t) => {
+  let losses = 1;
+  const nodes = await ScriptedNodes.start(t, 1, ({ path, body }) => {
+    if (path !== "/v1/acquire") return [200, GRANT];
+    if ((losses -= 1) >= 0) return undefined;
+    return body["wait_ms"] === 0 ? [409, HELD] : [503, LIMIT_REACHED];
+  });
+  await assert.rejects(new Client(nodes.urls).lock("a", { timeout: 2000 }), LockHeldError);
+  assert.ok(nodes.to("/v1/cancel").length > 0);
+  assert.ok(nodes.to("/v1/acquire").length < 10);
+});
+
+void test("a lease that ends late in the wait after a restore means unavailable", async (t) => {
+  const nodes = await ScriptedNodes.start(t, 1, ({ body }) => [
+    409,
+    { code: body["wait_ms"] === 0 ? "held_back" : "lease_ended" },
+  ]);
+  await assert.rejects(new Client(nodes.urls).lock("a", { timeout: 500 }), UnavailableError);
 });
 
 void test("the first poll of a wait allows for a slow network", async (t) => {
