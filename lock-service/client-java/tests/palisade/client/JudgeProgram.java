@@ -128,7 +128,7 @@ final class JudgeProgram {
         answer.put("endpoints", settings.nodes().stream().map(node -> node.url).toList());
         answer.put("token", new Credentials(settings.token(), settings.tokenFile()).token());
         if (settings.ca() != null) {
-            Tls.contexts(builder(request), settings);
+            Tls.contexts(builder(request), settings, new Threads());
             answer.put("certificates", Trust.read("ca", settings.ca(), null).size());
         }
         return answer;

@@ -119,16 +119,6 @@ final class Cluster {
         quickRetries.set(MAX_QUICK_RETRIES);
     }
 
-    /** Logs a warning in the background, because the program's logger may block. */
-    void warn(String message) {
-        Runnable log = () -> LOG.log(System.Logger.Level.WARNING, message);
-        try {
-            threads.warnings.execute(log);
-        } catch (OutOfMemoryError noThread) {
-            log.run();
-        }
-    }
-
     // Leases.
 
     void forget(Lease lease) {
@@ -159,7 +149,7 @@ final class Cluster {
             });
         } catch (OutOfMemoryError noThread) { // The spare threads have ended, some time after the last lock was lost.
             releasing.decrementAndGet();
-            warn("a lost lock could not be released, and becomes free after its TTL: " + noThread.getMessage());
+            threads.warn("a lost lock could not be released, and becomes free after its TTL: " + noThread.getMessage());
         }
     }
 

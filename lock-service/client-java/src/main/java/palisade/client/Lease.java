@@ -285,7 +285,7 @@ class Lease {
     }
 
     void warn(String message) {
-        cluster.warn(names() + ": " + message);
+        cluster.threads.warn(names() + ": " + message);
     }
 
     private void reportLoss(LockLostException error) {
@@ -306,7 +306,7 @@ class Lease {
             lossListener = cluster.threads.startListener(() -> Callbacks.callSafely("the onLost listener", lost, error));
         }
         cluster.threads.observers.execute(() -> reporter.reportLossAfter(lossListener, lostAt, error));
-        cluster.warn(error.getMessage());
+        cluster.threads.warn(error.getMessage());
     }
 
     /** Prepares a request that belongs to the trace of the lock. */

@@ -26,11 +26,14 @@ final class ReloadingTrust extends X509ExtendedTrustManager {
 
     private final Path file;
     private final KeyManager[] keys;
+    private final Threads threads;
     private List<Certificate> authorities;
     private volatile X509ExtendedTrustManager current;
     private volatile SSLContext context;
 
-    ReloadingTrust(Path file, List<Certificate> authorities, KeyManager[] keys) throws GeneralSecurityException, IOException {
+    ReloadingTrust(Path file, List<Certificate> authorities, KeyManager[] keys, Threads threads)
+            throws GeneralSecurityException, IOException {
+        this.threads = threads;
         this.file = file;
         this.keys = keys;
         trust(authorities);

@@ -81,7 +81,7 @@ final class RenewalLoop {
                 cluster.nodes.forEach(node -> node.avoidUntil(cluster));
             } catch (RuntimeException | OutOfMemoryError error) {
                 // All locks depend on this thread, so it must continue.
-                cluster.warn("cannot renew the locks: " + error);
+                cluster.threads.warn("cannot renew the locks: " + error);
             }
             try {
                 Thread.sleep(MIN_PAUSE);

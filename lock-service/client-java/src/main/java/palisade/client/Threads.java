@@ -45,7 +45,6 @@ final class Threads {
             either(pool("palisade-release", Cluster.MAX_PARALLEL_REQUESTS, ALL), spare("palisade-spare-release", ALL));
     private final Executor listeners = either(onDemand, spareListeners);
     final Executor observers = either(onDemand, log);
-    final Executor warnings = task -> log.execute(guarded(task));
 
     /** Creates a pool whose idle threads end, so that an unused client leaves no thread behind. */
     private static ThreadPoolExecutor pool(String name, int threads, int maxQueued) {
@@ -75,6 +74,16 @@ final class Threads {
      */
     Future<?> after(long delay, Runnable task) {
         return timer.schedule(guarded(task), delay, TimeUnit.MILLISECONDS);
+    }
+
+    /** Logs a warning in the background, because the program's logger may block. */
+    void warn(String message) {
+        Runnable write = () -> LOG.log(System.Logger.Level.WARNING, message);
+        try {
+            log.execute(guarded(write));
+        } catch (OutOfMemoryError noThread) {
+            write.run();
+        }
     }
 
     private static Executor either(Executor usual, Executor spare) {

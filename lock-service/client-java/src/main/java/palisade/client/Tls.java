@@ -15,7 +15,7 @@ final class Tls {
     private Tls() {}
 
     /** Returns the source of the current context, which changes when the CA file does. */
-    static Supplier<SSLContext> contexts(PalisadeClient.Builder options, Settings settings) {
+    static Supplier<SSLContext> contexts(PalisadeClient.Builder options, Settings settings, Threads threads) {
         if (options.key != null && options.certificate == null) {
             throw new IllegalArgumentException("key(...) needs certificate(...)");
         }
@@ -31,7 +31,7 @@ final class Tls {
             Path key = options.key != null ? options.key : options.certificate;
             KeyManager[] own = chain.isEmpty() ? null : ClientKey.managers(chain, key);
             if (settings.ca() != null && settings.pem() == null) {
-                return new ReloadingTrust(settings.ca(), authorities, own)::context;
+                return new ReloadingTrust(settings.ca(), authorities, own, threads)::context;
             }
             SSLContext context = SSLContext.getInstance("TLS");
             context.init(own, authorities.isEmpty() ? null : Trust.managers(authorities), null);

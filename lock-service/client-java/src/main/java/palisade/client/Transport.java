@@ -49,7 +49,7 @@ final class Transport {
         options = HttpOptions.of(builder, settings.token() != null || settings.tokenFile() != null);
         routes = new Routes(builder, options.proxy(), settings.nodes(), names, threads.healthChecks, this::passesHealthCheck);
         givenClient = builder.httpClient;
-        Supplier<SSLContext> tls = givenClient == null ? Tls.contexts(builder, settings) : null;
+        Supplier<SSLContext> tls = givenClient == null ? Tls.contexts(builder, settings, threads) : null;
         idle = new IdleConnections(threads, tls);
         network = new SocketExchange.Network(options, routes, tls, idle);
     }
