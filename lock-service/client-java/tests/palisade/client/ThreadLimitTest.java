@@ -11,13 +11,16 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import static palisade.client.TestCluster.TEST_TIMEOUT;
 import static palisade.client.TestCluster.eventually;
 
+import java.io.UncheckedIOException;
 import java.lang.foreign.Arena;
 import java.lang.foreign.FunctionDescriptor;
 import java.lang.foreign.Linker;
 import java.lang.foreign.MemorySegment;
 import java.lang.invoke.MethodHandle;
+import java.net.Socket;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.security.cert.X509Certificate;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
@@ -51,6 +54,7 @@ class ThreadLimitTest {
                 case "loses" -> loses(client, 3);
                 case "loses many" -> loses(client, 20);
                 case "loses again" -> losesAgain(client);
+                case "reloads" -> reloads(client, Path.of(arguments[2]));
                 default -> acquires(client);
             }
         }
@@ -62,6 +66,23 @@ class ThreadLimitTest {
                     long deadline = BootClock.now() + lock.check().toMillis();
                     eventually("it is renewed", () -> BootClock.now() + lock.check().toMillis() > deadline + 500);
                 }
+            }
+        }
+
+        private static void reloads(PalisadeClient client, Path folder) throws Throwable {
+            Path file = folder.resolve("new.crt");
+            X509Certificate[] chain = {(X509Certificate) Trust.read("ca", file, null).getFirst()};
+            var trust = new ReloadingTrust(file, Trust.read("ca", folder.resolve("old.crt"), null), null, client.cluster.threads);
+            try (var _ = client.lock("a").acquire()) {
+                exhaustThreads(client);
+                eventually("the new CA is trusted", () -> {
+                    try {
+                        trust.checkServerTrusted(chain, "UNKNOWN", (Socket) null);
+                        return true;
+                    } catch (UncheckedIOException slow) {
+                        return false;
+                    }
+                });
             }
         }
 
@@ -143,7 +164,7 @@ class ThreadLimitTest {
         Path hosts = Files.writeString(folder.resolve("hosts"), "127.0.0.1 a.test\n");
         command.addAll(List.of(Path.of(System.getProperty("java.home"), "bin", "java").toString(), "-XX:TieredStopAtLevel=1",
                 "-XX:-UsePerfData", "-Xlog:disable", "--enable-native-access=ALL-UNNAMED", "-Djdk.net.hosts.file=" + hosts,
-                "-cp", System.getProperty("java.class.path"), Program.class.getName(), scenario, endpoints));
+                "-cp", System.getProperty("java.class.path"), Program.class.getName(), scenario, endpoints, folder.toString()));
         Path log = folder.resolve("log");
         Process process = new ProcessBuilder(command).redirectErrorStream(true).redirectOutput(log.toFile()).start();
         try {
@@ -178,6 +199,16 @@ class ThreadLimitTest {
     void each_loss_is_reported_although_the_listeners_block(String scenario) throws Exception {
         try (var nodes = new ScriptedNodes(1, _ -> GRANT)) {
             run(scenario, nodes.urls.getFirst());
+        }
+    }
+
+    @Test
+    void the_ca_file_is_read_again() throws Exception {
+        for (String name : List.of("old", "new")) {
+            TlsTest.openssl(folder, "req -x509 -newkey ed25519 -nodes -keyout key -subj /CN=" + name + " -out " + name + ".crt");
+        }
+        try (var nodes = new ScriptedNodes(1, _ -> GRANT)) {
+            run("reloads", nodes.urls.getFirst());
         }
     }
 

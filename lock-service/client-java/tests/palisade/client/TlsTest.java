@@ -3,20 +3,26 @@ package palisade.client;
 import static java.time.Duration.ofMillis;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTimeoutPreemptively;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static palisade.client.TestCluster.TEST_TIMEOUT;
+import static palisade.client.TestCluster.eventually;
 
 import com.sun.net.httpserver.HttpsConfigurator;
 import com.sun.net.httpserver.HttpsExchange;
 import com.sun.net.httpserver.HttpsParameters;
 import com.sun.net.httpserver.HttpsServer;
+import java.lang.reflect.Proxy;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executors;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.logging.Logger;
 import javax.net.ssl.ExtendedSSLSession;
 import javax.net.ssl.SNIHostName;
 import javax.net.ssl.SNIServerName;
@@ -146,6 +152,53 @@ class TlsTest {
             client.cluster.names.resolver = _ -> new InetAddress[] {InetAddress.ofLiteral("127.0.0.1"), InetAddress.ofLiteral("127.0.0.2")};
             String message = assertThrows(UnavailableException.class, () -> client.holders("a")).getMessage();
             assertTrue(message.contains("its certificate is not accepted"), message);
+        }
+    }
+
+    /** Makes a client that trusts another CA than the gateway's, until it has read {@code ca}. */
+    private static PalisadeClient reloading(Path ca) throws Exception {
+        var trust = new ReloadingTrust(ca, Trust.read("ca", file("rsa.crt"), null), null, new Threads());
+        return client("127.0.0.1").sslContext(trust.context()).timeout(ofMillis(2_000)).build();
+    }
+
+    @Test
+    void a_ca_file_that_hangs_blocks_no_request() throws Exception {
+        var mount = new CompletableFuture<Void>();
+        var reads = new AtomicInteger();
+        Path hung = (Path) Proxy.newProxyInstance(Path.class.getClassLoader(), new Class<?>[] {Path.class}, (_, _, _) -> {
+            reads.incrementAndGet();
+            mount.join();
+            throw new IllegalStateException("the test is over");
+        });
+        try (var client = reloading(hung)) {
+            assertTimeoutPreemptively(ofMillis(TEST_TIMEOUT), () -> eventually("it names the cause", () ->
+                    assertThrows(UnavailableException.class, () -> client.holders("a")).getMessage().contains("CA file")));
+            assertEquals(1, reads.get());
+        } finally {
+            mount.complete(null);
+        }
+    }
+
+    @Test
+    void a_logger_that_hangs_at_a_missing_ca_file_blocks_no_request() throws Exception {
+        var output = new CompletableFuture<Void>();
+        var warning = new CompletableFuture<String>();
+        Logger logger = Logger.getLogger("palisade.client");
+        logger.setFilter(record -> {
+            if (record.getMessage().contains("missing.crt")) {
+                warning.complete(record.getMessage());
+                output.join();
+            }
+            return true;
+        });
+        try (var client = reloading(file("missing.crt"))) {
+            assertTimeoutPreemptively(ofMillis(TEST_TIMEOUT), () -> {
+                eventually("it is rejected", () -> assertThrows(UnavailableException.class, () -> client.holders("a")).isUntrusted);
+                assertTrue(warning.get().startsWith("the CA file cannot be read again"));
+            });
+        } finally {
+            logger.setFilter(null);
+            output.complete(null);
         }
     }
 

@@ -1,6 +1,7 @@
 package palisade.client;
 
 import java.io.IOException;
+import java.io.UncheckedIOException;
 import java.net.Socket;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -9,6 +10,9 @@ import java.security.cert.Certificate;
 import java.security.cert.CertificateException;
 import java.security.cert.X509Certificate;
 import java.util.List;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.Executor;
+import java.util.concurrent.TimeUnit;
 import javax.net.ssl.KeyManager;
 import javax.net.ssl.SSLContext;
 import javax.net.ssl.SSLEngine;
@@ -22,20 +26,26 @@ import javax.net.ssl.X509ExtendedTrustManager;
  * So every check passes that on.
  */
 final class ReloadingTrust extends X509ExtendedTrustManager {
-    private static final System.Logger LOG = System.getLogger("palisade.client");
+    /** Handshakes wait for a read of the file until it is this many milliseconds old. */
+    private static final long PATIENCE = 250;
 
     private final Path file;
     private final KeyManager[] keys;
     private final Threads threads;
-    private List<Certificate> authorities;
+    private final Executor readers;
+    private volatile List<Certificate> authorities;
     private volatile X509ExtendedTrustManager current;
     private volatile SSLContext context;
+    /** When the newest read began. The latch opens when that read ends. */
+    private volatile long beganAt;
+    private CountDownLatch done = new CountDownLatch(0);
 
     ReloadingTrust(Path file, List<Certificate> authorities, KeyManager[] keys, Threads threads)
             throws GeneralSecurityException, IOException {
-        this.threads = threads;
         this.file = file;
         this.keys = keys;
+        this.threads = threads;
+        readers = threads.withOwnSpare("palisade-spare-ca");
         trust(authorities);
     }
 
@@ -73,8 +83,34 @@ final class ReloadingTrust extends X509ExtendedTrustManager {
         }
     }
 
+    /**
+     * Lets another thread read the file, because a request's deadline cannot abort a read that hangs. If the read is late,
+     * this throws no {@code CertificateException}, which would end the call's retries.
+     */
+    private void reload() {
+        try {
+            if (beginRead().await(beganAt + PATIENCE - BootClock.now(), TimeUnit.MILLISECONDS)) {
+                return;
+            }
+        } catch (InterruptedException interrupt) {
+            Thread.currentThread().interrupt();
+        }
+        throw new UncheckedIOException(new IOException("its certificate is not accepted, and the CA file is not read again in time"));
+    }
+
+    /** At most one read runs at a time. */
+    private synchronized CountDownLatch beginRead() {
+        if (done.getCount() == 0) {
+            CountDownLatch latch = new CountDownLatch(1);
+            readers.execute(() -> read(latch));
+            beganAt = BootClock.now();
+            done = latch;
+        }
+        return done;
+    }
+
     /** Reads the file again, unless it is a pipe. If the file is unusable, the previous CAs stay. */
-    private synchronized void reload() {
+    private void read(CountDownLatch latch) {
         try {
             if (Files.isRegularFile(file) || Files.notExists(file)) {
                 List<Certificate> found = Trust.read("ca", file, null);
@@ -83,7 +119,9 @@ final class ReloadingTrust extends X509ExtendedTrustManager {
                 }
             }
         } catch (IOException | GeneralSecurityException | RuntimeException error) {
-            LOG.log(System.Logger.Level.WARNING, "the CA file cannot be read again: " + error.getMessage());
+            threads.warn("the CA file cannot be read again: " + error.getMessage());
+        } finally {
+            latch.countDown();
         }
     }
 

@@ -38,9 +38,9 @@ final class Threads {
     private final ThreadPoolExecutor log = spare("palisade-log", MAX_QUEUED_WARNINGS);
     private final ScheduledThreadPoolExecutor timer = timer();
 
-    final Executor renewals = either(onDemand, spare("palisade-spare-renewal", ALL));
-    final Executor lookups = either(onDemand, spare("palisade-spare-dns", ALL));
-    final Executor healthChecks = either(onDemand, spare("palisade-spare-health", ALL));
+    final Executor renewals = withOwnSpare("palisade-spare-renewal");
+    final Executor lookups = withOwnSpare("palisade-spare-dns");
+    final Executor healthChecks = withOwnSpare("palisade-spare-health");
     final Executor releases =
             either(pool("palisade-release", Cluster.MAX_PARALLEL_REQUESTS, ALL), spare("palisade-spare-release", ALL));
     private final Executor listeners = either(onDemand, spareListeners);
@@ -52,6 +52,11 @@ final class Threads {
                 Cluster.daemon(name), new ThreadPoolExecutor.DiscardPolicy());
         pool.allowCoreThreadTimeOut(true);
         return pool;
+    }
+
+    /** Creates the executor for one kind of task. Call it before the client has leases. */
+    Executor withOwnSpare(String name) {
+        return either(onDemand, spare(name, ALL));
     }
 
     private ThreadPoolExecutor spare(String name, int maxQueued) {
