@@ -15,8 +15,11 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.Supplier;
 import java.util.regex.Pattern;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 import palisade.client.ScriptedNodes.Answer;
 
 /** Tests the requests of a wait. tests/clients/protocol has the rules that all clients share. */
@@ -63,6 +66,53 @@ class WaitsTest {
                 var client = nodes.client().build()) {
             assertTrue(assertThrows(RefusedException.class, client.lock("a")::acquire).maybeApplied());
             eventually("it is cancelled", () -> !nodes.at("/v1/cancel").isEmpty());
+        }
+    }
+
+    private static Answer limit(String code, long retryAfter) {
+        return Answer.of(503, Map.of("code", code, "retryable", true, "outcome", "not_applied", "retry_after_ms", retryAfter));
+    }
+
+    private static ScriptedNodes.Script ifItWaits(Supplier<Answer> answer) {
+        return request -> !request.path().equals("/v1/acquire") ? Answer.of(200, GRANT)
+                : Json.number(request.body(), "wait_ms") > 0 ? answer.get() : Answer.problem(409, "lock_held", false);
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"limit_reached", "quota_exceeded"})
+    void a_wait_outlasts_a_queue_that_is_full_for_longer_than_the_request_timeout(String code) throws Exception {
+        long fullUntil = BootClock.now() + 3_500;
+        try (var nodes = new ScriptedNodes(1, ifItWaits(() -> BootClock.now() < fullUntil ? limit(code, 1_000) : Answer.of(200, GRANT)));
+                var client = nodes.client().timeout(ofSeconds(3)).build()) {
+            client.lock("a").acquire().close();
+            assertTrue(nodes.at("/v1/acquire").size() <= 9, "it does not pause");
+        }
+    }
+
+    @Test
+    void a_queue_that_stays_full_is_reported_at_the_timeout_of_the_wait() throws Exception {
+        try (var nodes = new ScriptedNodes(1, ifItWaits(() -> limit("limit_reached", 5_000))); var client = nodes.client().build()) {
+            long began = BootClock.now();
+            var error = assertThrows(RefusedException.class, client.lock("a").timeout(ofSeconds(1))::acquire);
+            assertEquals("limit_reached", error.code());
+            assertTrue(BootClock.now() - began >= 1_000);
+        }
+    }
+
+    @Test
+    void a_full_queue_does_not_hide_a_lost_response_whose_cancel_is_rejected() throws Exception {
+        var hasDropped = new AtomicBoolean();
+        try (var nodes = new ScriptedNodes(1, request -> !request.path().equals("/v1/acquire") ? Answer.problem(403, "forbidden", false)
+                : hasDropped.getAndSet(true) ? limit("limit_reached", 5_000) : null); var client = nodes.client().build()) {
+            assertTrue(assertThrows(PalisadeException.class, client.lock("a")::acquire).maybeApplied());
+        }
+    }
+
+    @Test
+    void a_quota_that_also_rejects_free_locks_ends_an_unlimited_wait() throws Exception {
+        try (var nodes = new ScriptedNodes(1, _ -> limit("quota_exceeded", 5_000));
+                var client = nodes.client().timeout(ofSeconds(5)).build()) {
+            assertEquals("quota_exceeded", assertThrows(RefusedException.class, client.lock("a")::acquire).code());
         }
     }
 

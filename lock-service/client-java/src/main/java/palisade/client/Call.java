@@ -63,6 +63,8 @@ class Call {
     private static final long MAX_RETRY_AFTER = 5_000;
     /** With these codes, all nodes reject the request for a while. They do not mean that a node has failed. */
     private static final Set<String> CLUSTER_WIDE_CODES = Set.of("quota_exceeded", "limit_reached", "disk_full");
+    /** These codes can mean that only the queue is full. */
+    static final Set<String> LIMIT_CODES = Set.of("quota_exceeded", "limit_reached");
     /**
      * With these codes, the cluster has decided on this exact request and its ids. So the outcome of earlier attempts
      * is known too.
@@ -411,8 +413,10 @@ class Call {
             };
         } else if (code.equals("unauthenticated") && rejections.shouldRetry(token, cluster)) {
             rejection = answer;
-        } else if (!Boolean.TRUE.equals(answer.get("retryable")) || code.equals("held_back")) {
+        } else if (!Boolean.TRUE.equals(answer.get("retryable")) || code.equals("held_back")
+                || waitUntil != 0 && LIMIT_CODES.contains(code)) {
             // held_back is marked as retryable, but the client must join the queue instead of retrying.
+            // A wait that a limit keeps out of the queue begins again, with the time that it then has left.
             recordAnswer(node);
             throw refused(answer, maybeApplied && !DECISION_CODES.contains(code));
         } else {
@@ -422,11 +426,15 @@ class Call {
             // because if one node is overloaded, the other nodes are too.
             if (!code.equals("no_leader") && !code.equals("deadline_exceeded")) {
                 failures.put(node.url, reason);
-                return Math.max(Math.min(Json.number(answer, "retry_after_ms"), MAX_RETRY_AFTER), 1);
+                return retryAfter(answer);
             }
         }
         recordFailure(node, reason, attempt);
         return 0;
+    }
+
+    static long retryAfter(Map<String, Object> problem) {
+        return Math.clamp(Json.number(problem, "retry_after_ms"), 1, MAX_RETRY_AFTER);
     }
 
     private void recordAnswer(Node node) {

@@ -337,6 +337,8 @@ public final class LockRequest {
     private HeldLock waitForLocks(Set<String> ownLeaseIds, Reporter reporter) throws InterruptedException {
         long until = now() + timeout;
         UnavailableException outage = null;
+        // The rejection of the latest request that could wait, if it was for a limit.
+        RefusedException limit = null;
         Map<String, Object> cancellation = null;
         // Otherwise, a request that does not wait would find this client's previous lease.
         while (locks.stream().anyMatch(lock -> now() < client.cluster.freeing.getOrDefault(lock.get("name"), Long.MIN_VALUE))) {
@@ -363,13 +365,26 @@ public final class LockRequest {
                 if (!error.maybeApplied()) {
                     lease.markNotGranted();
                 }
-                cancellation = cancellation != null ? cancellation : lease.cancellation();
+                boolean isEarlierUnknown = cancellation != null;
+                cancellation = isEarlierUnknown ? cancellation : lease.cancellation();
                 lease.giveUp(client.cluster::releaseLater);
                 if (error instanceof UnavailableException latest) {
-                    outage = outage != null && outage.maybeApplied() ? latest.withUnknownOutcome() : latest;
+                    outage = isEarlierUnknown || outage != null && outage.maybeApplied() ? latest.withUnknownOutcome() : latest;
+                }
+                if (mayWait) {
+                    limit = error instanceof RefusedException refused && Call.LIMIT_CODES.contains(refused.code()) ? refused : null;
+                    if (limit != null) {
+                        // If a try without a wait finds the lock held, only the queue is full. Other limits reject the try too.
+                        mayWait = false;
+                        continue;
+                    }
                 }
                 if (!mayAskAgain(error, mayWait, until, throughOutages || ownLeaseIds != null)) {
-                    throw error instanceof RefusedException refused ? toClientError(refused) : outage;
+                    if (isEarlierUnknown && error instanceof RefusedException refused) {
+                        throw Call.refused(refused.problem, true);
+                    }
+                    PalisadeException last = error instanceof RefusedException refused ? toClientError(refused) : outage;
+                    throw limit != null && last instanceof LockHeldException ? Call.refused(limit.problem, last.maybeApplied()) : last;
                 }
                 if (!mayWait) {
                     checkNotHeldByThisThread(error instanceof RefusedException refused ? refused.problem : Map.of());
@@ -378,8 +393,9 @@ public final class LockRequest {
                 lease.giveUp(Runnable::run);
                 throw error;
             }
-            if (mayWait) {
-                Thread.sleep(Math.min(ThreadLocalRandom.current().nextLong(1_000), Math.max(until - now(), 0)));
+            if (mayWait || limit != null) {
+                long pause = Math.max(ThreadLocalRandom.current().nextLong(1_000), limit == null ? 0 : Call.retryAfter(limit.problem));
+                Thread.sleep(Math.min(pause, Math.max(until - now(), 0)));
             }
             mayWait = now() < until;
         }
