@@ -151,3 +151,43 @@ func TestTheTimeUntilTheFirstTurnCountsAgainstTheWait(t *testing.T) {
 		})
 	}
 }
+
+func TestAWaitThatEndsWithoutAReasonTriesWithoutWaiting(t *testing.T) {
+	const (
+		fullQueue = `{"code":"limit_reached","outcome":"not_applied"}`
+		held      = `{"code":"lock_held"}`
+		revoked   = `{"code":"lease_ended","lease_end":"lease_revoked_by_id"}`
+	)
+	for _, test := range []struct {
+		wait      time.Duration
+		responses []string
+		want      error
+	}{
+		{time.Hour, []string{fullQueue, held, fullQueue, held, revoked}, ErrRefused},
+		{time.Hour, []string{fullQueue, fullQueue}, ErrRefused},
+		{time.Nanosecond, []string{`{"code":"lease_ended","lease_end":"lease_expired"}`, `{"code":"held_back"}`}, ErrUnavailable},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			sent := 0
+			c := nodeInMemory(func(request *http.Request) (int, string) {
+				if request.URL.Path != "/v1/acquire" {
+					return http.StatusNotFound, `{"code":"lease_not_found"}`
+				}
+				var body order
+				if err := json.NewDecoder(request.Body).Decode(&body); err != nil {
+					t.Error(err)
+				}
+				if waits := body.WaitMS > 0; waits != (sent%2 == 0) {
+					t.Errorf("request %d has wait_ms %d", sent, body.WaitMS)
+				}
+				sent++
+				return http.StatusConflict, test.responses[min(sent, len(test.responses))-1]
+			}).client(t)
+			_, err := c.Lock(t.Context(), "a", Wait(test.wait))
+			time.Sleep(2 * probeInterval)
+			if !errors.Is(err, test.want) || sent != len(test.responses) {
+				t.Errorf("got %v after %d of the responses %v, want %v", err, sent, test.responses, test.want)
+			}
+		})
+	}
+}

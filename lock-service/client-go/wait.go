@@ -66,6 +66,8 @@ func (c *Client) wait(ctx, parent context.Context, o *order) (*Lock, error) {
 		case o.throughOutages && timeLeft > 0 && c.isOutage(refusal) && !c.isClosedSince(o.since):
 			c.logRepeated(!past.hasBegun, "still trying: ", err)
 			past.hasBegun = true
+		case queue && refusal != nil && hidesObstacle(refusal):
+			queue = false
 		default:
 			return nil, o.explain(err)
 		}
@@ -84,6 +86,12 @@ func (c *Client) wait(ctx, parent context.Context, o *order) (*Lock, error) {
 func isWaitOver(err *Error) bool {
 	return hasCode(err, "lease_ended", "lease_not_found", "grant_ended", "wait_timeout") &&
 		err.problem.LeaseEnd != "lease_revoked_by_id"
+}
+
+// hidesObstacle reports whether a wait has ended without saying if, or why, the lock is not free. A try without waiting
+// then tells a full queue from other limits, and a held lock from the wait after a restore.
+func hidesObstacle(err *Error) bool {
+	return hasCode(err, "limit_reached", "quota_exceeded") || isWaitOver(err) && !hasCode(err, "wait_timeout")
 }
 
 // isAfterRestore reports whether err says that the cluster grants no locks yet, because it was restored from a backup.
