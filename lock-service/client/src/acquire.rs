@@ -16,9 +16,8 @@ use scopeguard::ScopeGuard;
 use crate::client::whole_milliseconds;
 use crate::jobs::wait_through_outages;
 use crate::keep_alive::{KeepAlive, check_ttl, revoke_in_background};
-use crate::local_deadline::is_fresh;
 use crate::periods::Wait;
-use crate::renewer::NewLease;
+use crate::renewer::{NewLease, is_fresh};
 use crate::retry::{AttemptLimit, Effect, Ids};
 use crate::session::{Session, SessionRequest, new_lease_secret};
 use crate::session_grants::Grant;
@@ -377,7 +376,7 @@ impl LockRequest {
     }
 
     /// Acquires the locks and keeps them until they are released, dropped or lost. If an answer is lost, the client
-    /// repeats the request on other nodes. After that, or if the grant may be older than a third of the TTL, it
+    /// repeats the request on other nodes. After that, or if a renewal is already due when the grant arrives, it
     /// renews the lease once before this method returns.
     ///
     /// Locks are not reentrant. A second request for a lock that you hold waits or fails like any other client's, and
@@ -620,7 +619,7 @@ struct Acquired {
     holds: Vec<LeaseHold>,
     /// When the attempt that was answered began.
     sent: BootTime,
-    /// Whether the local deadline can be counted from `sent`, and most of the TTL is left.
+    /// Whether the local deadline can be counted from `sent`, and no renewal is due yet.
     is_fresh: bool,
     attempt: Option<Attempt>,
 }
@@ -683,7 +682,12 @@ impl Client {
         Ok(Acquired {
             holds,
             is_fresh: !answer.follows_unknown
-                && is_fresh(age, granted.ttl_ms, granted.remaining_ms),
+                && is_fresh(
+                    age,
+                    granted.ttl_ms,
+                    granted.remaining_ms,
+                    granted.renew_after_ms,
+                ),
             granted,
             sent: answer.sent,
             attempt,

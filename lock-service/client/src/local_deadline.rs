@@ -37,12 +37,6 @@ pub(crate) fn local_deadline(sent: BootTime, ttl: Duration, stop_time: Duration)
     sent + ttl.saturating_sub(margin(ttl, stop_time))
 }
 
-/// Whether a lease needs no renewal before its use. The response to a request that was sent `age` ago has said that the
-/// lease has `remaining_ms` left.
-pub(crate) fn is_fresh(age: Duration, ttl_ms: u64, remaining_ms: u64) -> bool {
-    remaining_ms >= ttl_ms && age <= Duration::from_millis(ttl_ms) / 3
-}
-
 /// Whether a TTL is long enough for the safety margin, the stop time, and one renewal after a third of the TTL.
 pub fn fits(ttl: Duration, stop_time: Duration) -> bool {
     let needed = margin(ttl, stop_time)

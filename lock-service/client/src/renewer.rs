@@ -279,6 +279,11 @@ fn held_bytes(holds: &[LeaseHold]) -> usize {
     names.map(|name| name.len() + BYTES_PER_LOCK).sum()
 }
 
+/// Whether a lease needs no renewal before its use, by the response to a request that was sent `age` ago.
+pub(crate) fn is_fresh(age: Duration, ttl_ms: u64, remaining_ms: u64, renew_after_ms: u64) -> bool {
+    remaining_ms >= ttl_ms && age <= renewal_period(Duration::from_millis(ttl_ms), renew_after_ms)
+}
+
 /// Returns the time between two renewals: what the cluster asks for, but from a twentieth to a third of the TTL.
 fn renewal_period(ttl: Duration, renew_after_ms: u64) -> Duration {
     Duration::from_millis(renew_after_ms).clamp(ttl / 20, ttl / 3)

@@ -11,8 +11,7 @@ use scopeguard::ScopeGuard;
 
 use crate::client::whole_milliseconds;
 use crate::keep_alive::{KeepAlive, View, check_ttl, revoke_in_background};
-use crate::local_deadline::is_fresh;
-use crate::renewer::NewLease;
+use crate::renewer::{NewLease, is_fresh};
 use crate::retry::{Effect, Ids};
 use crate::transport::WireRequest;
 use crate::{BootTime, Client, Error, Loss};
@@ -138,6 +137,7 @@ impl SessionRequest {
                 client.now().saturating_since(sent),
                 created.ttl_ms,
                 created.remaining_ms,
+                created.renew_after_ms,
             ),
             is_explicit: true,
         };
