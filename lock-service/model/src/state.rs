@@ -15,7 +15,6 @@ use crate::deliveries::{Connections, Deliveries};
 use crate::memory_use::{MemoryUse, trim};
 use crate::old_runs::OldRuns;
 use crate::recent_changes::RecentChanges;
-use crate::reservations::Reserved;
 use crate::waiters::{Pool, PoolId, Queue, Waiters};
 use crate::{
     AccessTokens, BodyHash, ClusterId, Dated, Event, FencingToken, Grant, History, Job, LeaseEnd,
@@ -60,7 +59,7 @@ pub struct LockTable {
     pub(crate) locks: OrdMap<LockName, Lock>,
     /// Derived from `waits`. Empty before model version 9.
     pub(crate) pools: OrdMap<PoolId, Pool>,
-    /// For each semaphore, the [requests that may reserve or get permits](crate::reservations). Derived from `waits`.
+    /// For each semaphore, the requests that may reserve or get permits. Derived from `waits`.
     pub(crate) contenders: OrdSet<(LockName, Position)>,
     /// For a delayed lock, the principal of the lease that caused the delay. Empty before model version 4.
     pub(crate) delay_principals: OrdMap<LockName, Principal>,
@@ -503,7 +502,7 @@ impl Lock {
                 DelayReason::MinimumHold => LockHeldReason::MinimumHold { remaining_ms },
             });
         }
-        let has_turn = table.has_turn((name, self), mode, place, &mut Reserved::default());
+        let has_turn = table.has_turn((name, self), mode, place, &mut Default::default());
         (!has_turn || !self.has_limit_of(mode)).then_some(LockHeldReason::Queued)
     }
 
