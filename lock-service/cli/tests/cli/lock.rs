@@ -329,11 +329,12 @@ fn lock_explains_a_refusal() {
 }
 
 #[test]
-fn lock_renews_a_queued_grant_before_the_command() {
+fn lock_renews_a_grant_of_unknown_age_before_the_command() {
     let count = AtomicUsize::new(0);
     let server = cluster_with_handlers(
         move |request| match count.fetch_add(1, Ordering::SeqCst) {
             0 => queued(request),
+            1 => Reaction::Drop,
             _ => granted(request, false),
         },
         |_| problem("lease_ended"),
