@@ -13,7 +13,7 @@ import weakref
 from collections.abc import Iterator
 
 from ._background import now
-from ._delivery import TIMED_OUT, Delivery, Response, Target, describe_error, no_answer, stream_response
+from ._delivery import TIMED_OUT, Delivery, Response, Target, no_answer, stream_response
 from ._event_body import EventBody
 from ._exchange import (
     LONGEST_OVERTIME,
@@ -23,7 +23,7 @@ from ._exchange import (
     Tunnel,
     encode_request,
     encode_tunnel_request,
-    not_sent,
+    failure_of,
 )
 from ._nodes import NoAnswer
 from ._pool import Pool
@@ -63,9 +63,7 @@ class Connections:
             if not isinstance(error, (OSError, UnicodeError, NoAnswer)):
                 raise
             _raise_if_interrupted(error)
-            if connection is None:
-                raise not_sent(delivery, error) from None
-            raise (error if isinstance(error, NoAnswer) else no_answer(describe_error(error))) from None
+            raise failure_of(delivery, error, is_connected=connection is not None) from None
         if response.is_own and exchange.is_reusable:
             give_back(connection)
         else:

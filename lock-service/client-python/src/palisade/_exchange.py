@@ -17,9 +17,10 @@ from ._delivery import (
     Delivery,
     Response,
     Target,
+    describe_error,
     no_answer,
 )
-from ._nodes import NotConnected
+from ._nodes import NoAnswer, NotConnected
 
 # For how long after its time limit a request still reads what has already arrived. If other threads compute, this
 # thread waits for the interpreter at each step, which is not the node's fault.
@@ -184,6 +185,8 @@ class Exchange(Reading):
             raise no_answer(TOO_LONG)
 
 
-def not_sent(delivery: Delivery, error: Exception) -> NotConnected:
-    """The failure of a request that has got no connection, or no tunnel."""
+def failure_of(delivery: Delivery, error: Exception, *, is_connected: bool) -> Exception:
+    """A request that has got no connection, or no tunnel, was certainly not sent."""
+    if is_connected:
+        return error if isinstance(error, NoAnswer) else no_answer(describe_error(error))
     return error if isinstance(error, NotConnected) else delivery.not_connected(error)

@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator
 
 from ._background import now
 from ._delivery import TIMED_OUT, Delivery, Response, Target, describe_error, no_answer, stream_response
-from ._exchange import Exchange, Reading, Tunnel, encode_request, encode_tunnel_request, not_sent
+from ._exchange import Exchange, Reading, Tunnel, encode_request, encode_tunnel_request, failure_of
 from ._nodes import NoAnswer
 from ._pool import Pool
 from ._sockets import open_socket
@@ -49,9 +49,7 @@ class LoopConnections:
                 await _let_sockets_close()
             if not isinstance(error, (OSError, UnicodeError, NoAnswer)):
                 raise
-            if not is_connected:
-                raise not_sent(delivery, error) from None
-            raise (error if isinstance(error, NoAnswer) else no_answer(describe_error(error))) from None
+            raise failure_of(delivery, error, is_connected=is_connected) from None
         if response.is_own and exchange.is_reusable:
             give_back(connection)
         else:
