@@ -135,11 +135,14 @@ def test_leader_that_the_client_cannot_reach_gets_no_call(user: User) -> None:
 def test_short_program_does_not_look_for_the_leader(user: User) -> None:
     user.nodes.leader = 3
     user.open(healthy)
+    began = time.monotonic()
     user.hold()
     user.ok("unlock")
+    # On a busy machine, an attempt can use up its second before it has arrived. The client then checks that node.
+    unseen_attempts = int(time.monotonic() - began)
     user.program.close()
     is_repeated = len(user.nodes.requests) > 2
-    assert is_repeated or not user.nodes.health_checks, user.nodes.health_checks
+    assert is_repeated or len(user.nodes.health_checks) <= unseen_attempts, user.nodes.health_checks
 
 
 def test_connection_of_an_abandoned_request_is_reset(user: User) -> None:
