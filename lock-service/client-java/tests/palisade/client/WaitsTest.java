@@ -90,16 +90,6 @@ class WaitsTest {
     }
 
     @Test
-    void a_queue_that_stays_full_is_reported_at_the_timeout_of_the_wait() throws Exception {
-        try (var nodes = new ScriptedNodes(1, ifItWaits(() -> limit("limit_reached", 5_000))); var client = nodes.client().build()) {
-            long began = BootClock.now();
-            var error = assertThrows(RefusedException.class, client.lock("a").timeout(ofSeconds(1))::acquire);
-            assertEquals("limit_reached", error.code());
-            assertTrue(BootClock.now() - began >= 1_000);
-        }
-    }
-
-    @Test
     void a_full_queue_does_not_hide_a_lost_response_whose_cancel_is_rejected() throws Exception {
         var hasDropped = new AtomicBoolean();
         try (var nodes = new ScriptedNodes(1, request -> !request.path().equals("/v1/acquire") ? Answer.problem(403, "forbidden", false)

@@ -225,6 +225,11 @@ class Call {
         return sent;
     }
 
+    /** The earliest attempt to which the answer can belong. A faulty proxy can deliver a lost response to a retry. */
+    long earliestSent() {
+        return maybeApplied ? began : sent;
+    }
+
     /**
      * Sends the request, with retries, and returns the answer. {@code granted: false} means that the request is still
      * waiting.

@@ -383,8 +383,7 @@ public final class LockRequest {
                     if (isEarlierUnknown && error instanceof RefusedException refused) {
                         throw Call.refused(refused.problem, true);
                     }
-                    PalisadeException last = error instanceof RefusedException refused ? toClientError(refused) : outage;
-                    throw limit != null && last instanceof LockHeldException ? Call.refused(limit.problem, last.maybeApplied()) : last;
+                    throw error instanceof RefusedException refused ? toClientError(refused) : outage;
                 }
                 if (!mayWait) {
                     checkNotHeldByThisThread(error instanceof RefusedException refused ? refused.problem : Map.of());
@@ -482,7 +481,7 @@ public final class LockRequest {
         Map<String, Long> tokens = new LinkedHashMap<>();
         Map<String, Long> granted = Question.tokensOf(reply.get("locks"));
         lockNames().stream().filter(granted::containsKey).forEach(name -> tokens.put(name, granted.get(name)));
-        return lease.hold(acquire.sent(), reply, Collections.unmodifiableMap(tokens));
+        return lease.hold(acquire.earliestSent(), reply, Collections.unmodifiableMap(tokens));
     }
 
     /** The request is in the queue. So it may be granted after any error that is not the cluster's decision about it. */
