@@ -253,6 +253,9 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 			c.bearer.accepted.Store(&bearer)
 		}
 		answer.sent = sent
+		if a.uncertain && answer.Granted != nil && *answer.Granted {
+			answer.sent = a.began // A faulty proxy can deliver the grant of an earlier attempt.
+		}
 		a.answer = answer
 		return 0, true
 	} else if answer.status == http.StatusMisdirectedRequest {
@@ -287,7 +290,7 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 		// If this node knows no leader or was too slow, ask the next node at once. After other errors, pause: if one
 		// node is overloaded, the other nodes are overloaded too.
 		if answer.Code != "no_leader" && answer.Code != "deadline_exceeded" {
-			pause = max(min(time.Duration(answer.RetryAfterMS)*time.Millisecond, longestRetryAfter), 1)
+			pause = max(answer.retryAfter(), 1)
 		}
 	}
 	if ctx.Err() != nil {
@@ -307,6 +310,11 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 		n.recordFailure()
 	}
 	return pause, false
+}
+
+// retryAfter returns the pause that a node asks for, within a limit.
+func (r *reply) retryAfter() time.Duration {
+	return min(time.Duration(r.RetryAfterMS)*time.Millisecond, longestRetryAfter)
 }
 
 // fixBody encodes the body that all attempts send.

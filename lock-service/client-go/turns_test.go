@@ -152,6 +152,25 @@ func TestTheTimeUntilTheFirstTurnCountsAgainstTheWait(t *testing.T) {
 	}
 }
 
+func TestADeadlineAtAFullQueueReportsTheLockAsHeld(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := nodeInMemory(func(request *http.Request) (int, string) {
+			var body order
+			if request.Body == nil || json.NewDecoder(request.Body).Decode(&body) != nil || body.WaitMS == 0 {
+				return http.StatusConflict, `{"code":"lock_held"}`
+			}
+			return http.StatusServiceUnavailable, `{"code":"limit_reached","retry_after_ms":5000}`
+		}).client(t)
+		ctx, cancel := context.WithTimeout(t.Context(), 7*time.Second)
+		defer cancel()
+		_, err := c.Lock(ctx, "a")
+		time.Sleep(2 * probeInterval)
+		if !errors.Is(err, ErrHeld) || !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("got %v, want a held lock and the context's error", err)
+		}
+	})
+}
+
 func TestAWaitThatEndsWithoutAReasonTriesWithoutWaiting(t *testing.T) {
 	const (
 		fullQueue = `{"code":"limit_reached","outcome":"not_applied"}`

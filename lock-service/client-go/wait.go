@@ -45,13 +45,15 @@ func (c *Client) wait(ctx, parent context.Context, o *order) (*Lock, error) {
 	obstacle := c.watchObstacle(ctx, o.Locks[0].Name)
 	defer obstacle.stop()
 	var past outage
+	// When a queue that was full may be tried again.
+	var queueAt time.Duration
 	for {
 		lock, err := c.acquire(ctx, parent, *o, until, queue, &past)
 		if err == nil {
 			return lock, nil
 		}
 		timeLeft := until - now()
-		var refusal *Error
+		refusal, _ := errors.AsType[*Error](err)
 		switch {
 		case ctx.Err() != nil:
 			return nil, o.explainEnd(ctx, err, obstacle.refusal.Load())
@@ -59,15 +61,19 @@ func (c *Client) wait(ctx, parent context.Context, o *order) (*Lock, error) {
 			if err := c.checkSelfDeadlock(ctx, o, err); err != nil {
 				return nil, err
 			}
-			queue = true
+			if pause := min(queueAt-now(), timeLeft); pause > 0 && sleep(ctx, pause) != nil {
+				return nil, o.explainEnd(ctx, &Error{detail: "waiting for " + o.names(), cause: ctx.Err()}, refusal)
+			}
+			queue = now() < until
 			continue
-		case errors.As(err, &refusal) && isWaitOver(refusal) && timeLeft >= shortestNewWait:
+		case refusal != nil && isWaitOver(refusal) && timeLeft >= shortestNewWait:
 			// The wait ended early, because of an outage or because the cluster's settings limit the length of a wait.
 		case o.throughOutages && timeLeft > 0 && c.isOutage(refusal) && !c.isClosedSince(o.since):
 			c.logRepeated(!past.hasBegun, "still trying: ", err)
 			past.hasBegun = true
 		case queue && refusal != nil && hidesObstacle(refusal):
-			queue = false
+			queue, queueAt = false, now()+max(refusal.problem.retryAfter(), rand.N(time.Second))
+			continue
 		default:
 			return nil, o.explain(err)
 		}
