@@ -72,13 +72,13 @@ def run_trial(system: System, fleet: Fleet, faults: list[str], limits: Limits, p
         trial = Trial(stack, system, fleet, Path(tempfile.mkdtemp(prefix=f"{system.name}-", dir=parent)), limits)
         for stage in ["rest", *faults]:
             if stage == "rest":
-                before, load, after = trial.cluster.requests(), trial.measure(windows=3), trial.cluster.requests()
+                before, load, after = trial.cluster.totals(), trial.measure(windows=3), trial.cluster.totals()
                 nodes = sorted(((cpu, trial.cluster.memory_mib(it)) for it, cpu in load.nodes.items()), reverse=True)
                 print("  nodes at rest:", "; ".join(f"{cpu:.1f}%, {mib:.0f} MiB" for cpu, mib in nodes))
                 print(f"    generator {load.generator:.0f}%")
                 print(f"    {load.open_connections} connections, {load.new_connections} new ones")
-                if before and after:
-                    print(f"    {(after - before) / 3 / WINDOW_SECONDS:.0f} requests per second")
+                for name in before if after else ():
+                    print(f"    {(after[name] - before[name]) / 3 / WINDOW_SECONDS:.0f} {name} per second")
             else:
                 loads = trial.fail_leader(stage)
                 print(f"  {stage}, in windows of {WINDOW_SECONDS} s:")

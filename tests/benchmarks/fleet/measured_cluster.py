@@ -57,15 +57,20 @@ class MeasuredCluster(SecuredCluster):
 
         return eventually("etcd has a leader", lambda: list(filter(leads, self.running())))[0]
 
-    def requests(self) -> int | None:
-        """The HTTP requests that the nodes have served since their start. None for etcd, or if a node is overloaded."""
+    def totals(self) -> dict[str, float]:
+        """The HTTP requests and log entries since the start. Empty for etcd, or if a node is overloaded."""
         if self._is_etcd:
-            return None
+            return {}
         try:
             metrics = "".join(node.get("/metrics") for node in self.nodes.values())
-        except (OSError, Rejected):
-            return None
-        return sum(map(int, re.findall(r"^palisade_http_requests_total\S* (\d+)", metrics, re.MULTILINE)))
+        except OSError, Rejected:
+            return {}
+
+        def values(name: str) -> list[float]:
+            return [float(it) for it in re.findall(rf"(?m)^{name}\S* (\S+)", metrics)]
+
+        requests, entries = values("palisade_http_requests_total"), values("raft_last_log_index")
+        return {"requests": sum(requests), "log entries": max(entries)}
 
     def memory_mib(self, name: str) -> float:
         (kib,) = re.findall(r"VmRSS:\s+(\d+)", Path(f"/proc/{self.nodes[name].process.pid}/status").read_text())
