@@ -50,9 +50,13 @@ pub async fn stop_all<M: StateMachine>(nodes: Vec<Node<M>>) {
 }
 
 /// Takes a snapshot of everything that was committed. The node's next start does not apply these entries again.
-pub async fn take_snapshot(node: &RaftNode) {
+/// Returns an index that the snapshot covers.
+pub async fn take_snapshot(node: &RaftNode) -> Option<u64> {
     node.read_barrier(deadline()).await.unwrap();
-    let committed = node.status().progress.committed_index;
+    // The status lags behind the barrier, so a new node may show no commit yet.
+    let read_committed = || node.status().progress.committed_index;
+    wait_for("a commit", || read_committed().is_some()).await;
+    let committed = read_committed();
     in_time(async {
         while node.status().progress.snapshot_index < committed {
             node.trigger_snapshot().await.unwrap();
@@ -60,6 +64,7 @@ pub async fn take_snapshot(node: &RaftNode) {
         }
     })
     .await;
+    committed
 }
 
 /// One build of a service that keeps a list of numbers.

@@ -141,9 +141,7 @@ async fn list<const VERSION: u32>(node: &TestNode<VERSION>) -> String {
 
 /// Purges everything that was committed from the node's log.
 async fn purge(node: &RaftNode) {
-    node.read_barrier(deadline()).await.unwrap();
-    let committed = node.status().progress.committed_index;
-    take_snapshot(node).await;
+    let committed = take_snapshot(node).await;
     wait_for("the purge", || {
         node.status().progress.purged_index >= committed
     })
