@@ -10,7 +10,7 @@ use humantime::format_rfc3339_seconds;
 use raft_core::{certificate_validity, read_certificate_file, server_name};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, date_time_ymd,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, date_time_ymd,
 };
 use rustls::RootCertStore;
 use rustls::client::WebPkiServerVerifier;
@@ -28,6 +28,11 @@ const NODE_LIFETIME: Duration = DAY.saturating_mul(365);
 const BACKDATED: Duration = DAY;
 /// The context for errors of rcgen.
 pub const CANNOT_MAKE: &str = "cannot make a certificate";
+
+/// Uses P-256, because a handshake with rcgen's default, P-384, takes many times the CPU.
+pub fn generate_key() -> anyhow::Result<KeyPair> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).context(CANNOT_MAKE)
+}
 
 /// What a CA's certificates are for. The purpose is part of the file names, such as `peer.crt` and `peer-ca.crt`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display, clap::ValueEnum)]
@@ -68,7 +73,7 @@ pub struct Ca {
 impl Ca {
     pub fn generate(purpose: Purpose) -> anyhow::Result<Self> {
         let params = purpose.ca_params();
-        let key = KeyPair::generate().context(CANNOT_MAKE)?;
+        let key = generate_key()?;
         let certificate = params.self_signed(&key).context(CANNOT_MAKE)?;
         Ok(Self {
             purpose,
@@ -147,7 +152,7 @@ impl Ca {
         params.extended_key_usages = usages;
         params.use_authority_key_identifier_extension = true;
         set_validity(&mut params, self.expires.min(now() + NODE_LIFETIME));
-        let key = KeyPair::generate().context(CANNOT_MAKE)?;
+        let key = generate_key()?;
         let certificate = params.signed_by(&key, &self.issuer).context(CANNOT_MAKE)?;
         self.verify(certificate.der(), &hosts).map_err(|why| {
             let name = self.purpose;

@@ -17,7 +17,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use sha1::{Digest, Sha1};
 
-use super::certificates::{CANNOT_MAKE, Ca, Purpose};
+use super::certificates::{CANNOT_MAKE, Ca, Purpose, generate_key};
 use super::cluster::parse_host;
 use crate::cluster_clock::unix_ms;
 use crate::files::new_files::{NewFolder, create_folder, read_file, replace_files, write_file};
@@ -74,7 +74,7 @@ fn issue(
             .map_err(|_| anyhow!("{} holds no PEM private key", key_file.display()))?;
         (key, read_file(&ca_file)?)
     } else {
-        let key = KeyPair::generate().context(CANNOT_MAKE)?;
+        let key = generate_key()?;
         let certificate = ca_params(purpose, &key).self_signed(&key);
         files.push((key_file, key.serialize_pem()));
         (key, certificate.context(CANNOT_MAKE)?.pem())

@@ -196,6 +196,16 @@ fn setup_names_mistakes_and_changes_nothing() {
 }
 
 #[test]
+fn keys_use_the_curve_with_fast_handshakes() {
+    let (_folder, out) = new_cluster("a=10.0.0.1 --single");
+    for name in ["operator/peer-ca", "operator/http-ca", "a/peer", "a/http"] {
+        let key = fs::read_to_string(out.join(format!("{name}.key"))).unwrap();
+        let algorithm = rcgen::KeyPair::from_pem(&key).unwrap().algorithm();
+        assert_eq!(algorithm, &rcgen::PKCS_ECDSA_P256_SHA256, "{name}");
+    }
+}
+
+#[test]
 fn issue_refuses_an_expired_or_mixed_up_ca() {
     let (_folder, out) = new_cluster("a=10.0.0.1 --single");
     let certificate = out.join("operator/http-ca.crt");
