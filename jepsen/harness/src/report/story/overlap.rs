@@ -8,7 +8,7 @@ use jepsen_checker::{EventIndex, OperationId, OperationOutcome};
 
 use super::leases::{Leases, names_lock};
 use super::{client_fault_steps, client_name, faults_during, last_event, operations_of};
-use crate::report::duration_text;
+use crate::report::{duration_text, seconds_text};
 use crate::run_directory::{CheckResult, FaultRecord, FindingRecord};
 use crate::system::may_wait;
 use crate::workload::trials::SERVER_FAULT;
@@ -29,6 +29,7 @@ pub(super) struct Explanation {
     /// A further operation that the conclusion mentions.
     pub(super) mentioned: Option<OperationId>,
     pub(super) conclusion: String,
+    is_proven: bool,
 }
 
 impl<'l> Overlap<'l> {
@@ -51,7 +52,32 @@ impl<'l> Overlap<'l> {
         })
     }
 
+    /// If the cause of this overlap is not proven, also tells of another one of the check whose cause is.
     pub(super) fn explain(
+        &self,
+        check: &CheckResult,
+        faults: &[FaultRecord],
+        clients: u64,
+    ) -> Explanation {
+        let mut explanation = self.explain_alone(check, faults, clients);
+        let findings = check.findings.iter();
+        let mut overlaps = findings
+            .filter_map(|finding| Overlap::of(check, finding, self.leases))
+            .map(|it| (it.second, it.explain_alone(check, faults, clients)));
+        if !explanation.is_proven
+            && let Some((second, other)) = overlaps.find(|(_, it)| it.is_proven)
+        {
+            explanation.conclusion += &format!(
+                " Another overlap, of {} at {}, has proof. {}",
+                second.lock,
+                seconds_text(self.leases.time_ns(second.completed)),
+                other.conclusion
+            );
+        }
+        explanation
+    }
+
+    fn explain_alone(
         &self,
         check: &CheckResult,
         faults: &[FaultRecord],
@@ -67,6 +93,11 @@ impl<'l> Overlap<'l> {
             blamed,
             mentioned: None,
             conclusion,
+            is_proven: false,
+        };
+        let proof = |blamed, cause: String| Explanation {
+            is_proven: true,
+            ..explanation(blamed, format!("Cause: {cause}."))
         };
         if check.check == CONFIRMED
             && let Some(finding) = check.findings.first()
@@ -81,10 +112,10 @@ impl<'l> Overlap<'l> {
         }
         let blame_renewal = |id, successor| {
             let (by, successor) = (name(id), other(successor, id));
-            let conclusion = format!(
-                "Cause: a late renewal by {by} succeeded, although its TTL had expired and {successor} had acquired the lock."
+            let cause = format!(
+                "a late renewal by {by} succeeded, although its TTL had expired and {successor} had acquired the lock"
             );
-            explanation(id, conclusion)
+            proof(id, cause)
         };
         if let Some(renewal) = self.find_late_renewal(self.first, self.second) {
             return blame_renewal(renewal.id, self.second);
@@ -111,7 +142,7 @@ impl<'l> Overlap<'l> {
             it.answer == LockAnswer::Ok { was_held } && it.invoked > self.first.completed
         }) && !self.has_fault(faults)
         {
-            return explanation(release.id, format!("Cause: {}.", freed(release.id)));
+            return proof(release.id, freed(release.id));
         }
         if let [others @ .., release] = &releases[..]
             && let Some((similar, all)) = self.count_late_releases(check, faults)

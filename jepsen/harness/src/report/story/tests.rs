@@ -160,6 +160,19 @@ fn cause_is_named_only_if_the_history_supports_it() {
 }
 
 #[test]
+fn unexplained_overlap_points_to_one_with_a_proven_cause() {
+    let unexplained = "0 4 acquire ok, 1 5 acquire ok, 100 4 release true, 110 5 release false";
+    let proven = "1000 1 acquire ok, 2999 2 acquire ok, 3100 1 release true, 3200 3 acquire ok";
+    let conclusion = tell_overlap(&format!("{unexplained}, {proven}"), &[]).conclusion;
+    let expected =
+        r#"Another overlap, of "a" at 3.202 s, has proof. Cause: a late release by client 1"#;
+    assert!(
+        conclusion.contains(&format!("{NO_CAUSE} {expected}")),
+        "{conclusion}"
+    );
+}
+
+#[test]
 fn fault_is_a_step_and_casts_doubt_on_a_late_release() {
     let kill = json!({"number": 0, "fault": "kill-all", "group": "kill", "target": "n1", "nodes": ["n1"],
         "outcome": "installed", "begin_ns": 2_120_000_000_u64, "end_ns": 2_150_000_000_u64});
