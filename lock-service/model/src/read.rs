@@ -476,8 +476,7 @@ impl LockTable {
             return InTable::Gone;
         };
         let is_it = |position: Position| position == delivery.position;
-        let waiting = lease.waiting(&delivery.request);
-        match waiting.and_then(|request| self.waits.get(&request.queued_position)) {
+        match self.wait_of(lease, &delivery.request) {
             Some(wait) if wait.is_client_away() => InTable::Skipped,
             Some(wait) if wait.deliveries.open().any(is_it) => InTable::Waiting,
             Some(wait) if wait.connections.iter().any(|(it, _)| is_it(it)) => InTable::Waiting,

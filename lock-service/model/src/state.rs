@@ -626,6 +626,12 @@ impl LockTable {
         lease.deadline == Timestamp::NEVER && self.rules().protects_endless_holds()
     }
 
+    /// The request of a lease, if it waits.
+    pub(crate) fn wait_of(&self, lease: &Lease, request: &RequestId) -> Option<&Wait> {
+        let place = lease.waiting(request)?.queued_position;
+        self.waits.get(&place).map(Arc::as_ref)
+    }
+
     /// The requests of a lease that wait, and are not overdue.
     pub(crate) fn live_waits(&self, lease: &Lease) -> impl Iterator<Item = RequestId> {
         let waits = lease.waits.iter();

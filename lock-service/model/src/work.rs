@@ -48,8 +48,7 @@ impl LockTable {
     /// Whether this request already waits, and is neither overdue nor skipped.
     pub fn is_in_queue(&self, acquire: &Acquire) -> bool {
         let lease = self.live_lease(acquire.lease);
-        let waiting = lease.and_then(|it| it.waiting(&acquire.request));
-        let wait = waiting.and_then(|it| self.waits.get(&it.queued_position));
+        let wait = lease.and_then(|it| self.wait_of(it, &acquire.request));
         wait.is_some_and(|it| !self.is_past(it.deadline) && !it.is_client_away())
     }
 
@@ -69,8 +68,7 @@ impl LockTable {
     /// Whether the request still waits through a later delivery, so that the end of this one changes no queue.
     fn has_later_delivery(&self, delivery: &Delivery) -> bool {
         let lease = self.leases.get(&delivery.lease);
-        let waiting = lease.and_then(|it| it.waiting(&delivery.request));
-        let wait = waiting.and_then(|it| self.waits.get(&it.queued_position));
+        let wait = lease.and_then(|it| self.wait_of(it, &delivery.request));
         wait.is_some_and(|it| it.deliveries.last_open() > Some(delivery.position))
     }
 

@@ -61,8 +61,7 @@ use crate::status::{ClusterView, NodeProgress, Status};
 use crate::storage::file_check::FileCheck;
 use crate::storage::log::LogStore;
 use crate::storage::position::Position;
-use crate::timing::Delay;
-use crate::timing::ROUTINE_INTERVAL;
+use crate::timing::{Delay, ROUTINE_INTERVAL};
 use crate::trace::{Trace, TraceContext, Tracer};
 use crate::types::{ClusterId, NodeId, TypeConfig};
 
@@ -164,8 +163,9 @@ impl<M: StateMachine> Node<M> {
     ///
     /// # Errors
     /// [`ProposeError::Unknown`] if the command may have entered a log, and the deadline passes or the connection to the
-    /// leader was lost without a result. After every other error, the command is not applied and never will be. [`ProposeError::Overloaded`] is returned immediately if too
-    /// many proposals are in flight for the command's [`Priority`](crate::Priority), on this node or on the leader.
+    /// leader was lost without a result. After every other error, the command is not applied and never will be.
+    /// [`ProposeError::Overloaded`] is returned immediately if too many proposals are in flight for the command's
+    /// [`Priority`](crate::Priority), on this node or on the leader.
     /// [`ProposeError::NotProposed`] is returned immediately if this node [cannot serve](crate::Health::can_serve).
     /// [`ProposeError::Unreadable`] and [`ProposeError::NotUnderstood`] keep a command out of the log that would stop
     /// nodes.

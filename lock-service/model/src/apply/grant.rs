@@ -128,8 +128,10 @@ impl Transition<'_> {
         for name in locks {
             if let Some(first) = self.first_lock_of_head(name) {
                 to.heads.insert(first);
-                let lock = self.table.locks.get(name);
-                to.passers.extend(lock.and_then(|it| self.table.head(it)));
+                if !self.table.contenders.is_empty() {
+                    let lock = self.table.locks.get(name);
+                    to.passers.extend(lock.and_then(|it| self.table.head(it)));
+                }
             }
         }
     }

@@ -132,6 +132,9 @@ impl Service {
 
     /// Begins to report one part in each turn, without waiting for the commits of the earlier parts.
     async fn report(&self, deliveries: Vec<Delivery>, state: DeliveryState) {
+        if deliveries.is_empty() {
+            return;
+        }
         let parts = split_by_work(&self.table(), deliveries);
         let paced = stream::iter(parts)
             .enumerate()
