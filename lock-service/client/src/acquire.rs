@@ -18,7 +18,7 @@ use crate::jobs::wait_through_outages;
 use crate::keep_alive::{KeepAlive, check_ttl, revoke_in_background};
 use crate::periods::Wait;
 use crate::renewer::{NewLease, is_fresh};
-use crate::retry::{AttemptLimit, Effect, Ids};
+use crate::retry::{AttemptLimit, Effect, Ids, WaitEnd};
 use crate::session::{Session, SessionRequest, new_lease_secret};
 use crate::session_grants::Grant;
 use crate::transport::WireRequest;
@@ -417,7 +417,7 @@ impl LockRequest {
     /// Only the request that creates a session can have metadata. The guard then owns its lease.
     async fn acquire_in_own_session(&self, mut body: AcquireRequest) -> Result<LockGuard, Error> {
         let client = &self.lease.client;
-        let wait_until = client.now() + Duration::from_millis(body.wait_ms);
+        let patience = Patience::new(client, &body);
         loop {
             let lease = self.lease.clone().open().await?.keep_alive;
             // A revocation must not overtake the cancel of an abandoned request, which also ends its minimum hold.
@@ -431,7 +431,7 @@ impl LockRequest {
             if matches!(error, Error::Refused { .. }) {
                 revoke_in_background(client, &secret, ttl);
             }
-            body.wait_ms = pause_before_new_wait(client, wait_until, error).await?;
+            body.wait_ms = patience.next_wait_ms(body.wait_ms, error).await?;
         }
     }
 
@@ -440,7 +440,7 @@ impl LockRequest {
         check_ttl(ttl, stop_time)?;
         body.ttl_ms = Some(whole_milliseconds(ttl));
         body.owner.clone_from(&self.lease.owner);
-        let wait_until = client.now() + Duration::from_millis(body.wait_ms);
+        let patience = Patience::new(client, &body);
         // Each round is a new request with a new lease. There is a second round only if the cluster ended the wait
         // early.
         let (secret, request_id, cancel, acquired) = loop {
@@ -455,7 +455,7 @@ impl LockRequest {
             if !matches!(error, Error::Unknown { .. }) {
                 ScopeGuard::into_inner(cancel);
             }
-            body.wait_ms = pause_before_new_wait(client, wait_until, error).await?;
+            body.wait_ms = patience.next_wait_ms(body.wait_ms, error).await?;
         };
         let (holds, sent) = (acquired.holds, acquired.sent);
         let lease = NewLease {
@@ -585,27 +585,45 @@ async fn acquire_in_session(
     Ok(guard.with_attempt(acquired.attempt))
 }
 
-/// Returns the `wait_ms` of a new request if the wait has ended early, and otherwise the error.
-async fn pause_before_new_wait(
-    client: &Client,
-    wait_until: BootTime,
-    mut error: Error,
-) -> Result<u64, Error> {
-    let left = wait_until.saturating_since(client.now());
-    if !has_wait_ended_early(&error) {
-        return Err(error);
+/// For how long a caller waits, across requests.
+struct Patience<'a> {
+    client: &'a Client,
+    until: BootTime,
+    waits: bool,
+}
+
+impl<'a> Patience<'a> {
+    fn new(client: &'a Client, body: &AcquireRequest) -> Self {
+        Self {
+            client,
+            until: client.now() + Duration::from_millis(body.wait_ms),
+            waits: body.wait_ms > 0,
+        }
     }
-    if left < SHORTEST_NEW_WAIT {
-        // For the caller, the lock was not free in time. The detail still tells how the last request has ended.
+
+    /// Returns the `wait_ms` of a new request if one with `wait_ms` has ended early, and otherwise the error.
+    async fn next_wait_ms(&self, wait_ms: u64, mut error: Error) -> Result<u64, Error> {
+        let left = self.until.saturating_since(self.client.now());
+        let was_last_try = self.waits && error.code() == Some(&ErrorCode::LockHeld);
+        if !has_wait_ended_early(&error) && !was_last_try {
+            return Err(error);
+        }
+        if left >= SHORTEST_NEW_WAIT && !was_last_try {
+            tracing::info!(%error, "the wait returned early; retrying");
+            let pause = SHORTEST_NEW_WAIT.mul_f64(rand::random::<f64>());
+            tokio::time::sleep(pause).await;
+            return Ok(whole_milliseconds(left.saturating_sub(pause)));
+        }
         if let Error::Refused { problem } = &mut error {
+            // The end of a lease does not say what blocks the lock, such as a restore. A try without waiting does.
+            if wait_ms > 0 && !was_last_try && problem.code != ErrorCode::WaitTimeout {
+                return Ok(0);
+            }
+            // For the caller, the lock was not free in time. The detail still tells how the last request has ended.
             problem.code = ErrorCode::WaitTimeout;
         }
-        return Err(error);
+        Err(error)
     }
-    tracing::info!(%error, "the wait returned early; retrying");
-    let pause = SHORTEST_NEW_WAIT.mul_f64(rand::random::<f64>());
-    tokio::time::sleep(pause).await;
-    Ok(whole_milliseconds(left.saturating_sub(pause)))
 }
 
 fn is_wait_after_restore(problem: &Problem) -> bool {
@@ -632,16 +650,25 @@ impl Client {
         job: Option<&Job>,
         ttl: Duration,
     ) -> Result<Acquired, Error> {
-        let request = match job {
-            Some(job) => WireRequest::post(path::START, &job.body(body)?)?,
-            None => WireRequest::post(path::ACQUIRE, body)?,
+        let encode = |body: &AcquireRequest| match job {
+            Some(job) => WireRequest::post(path::START, &job.body(body)?),
+            None => WireRequest::post(path::ACQUIRE, body),
+        };
+        let encode_with_wait = |wait| {
+            let mut body = body.clone();
+            body.wait_ms = whole_milliseconds(wait);
+            encode(&body)
         };
         let ids = Ids {
             lease: body.lease.clone(),
             request_id: body.request_id,
         };
         let wait = Duration::from_millis(body.wait_ms);
-        let mut call = self.call(request, Effect::OnceFor { wait }, ids);
+        let mut call = self.call(encode(body)?, Effect::OnceFor { wait }, ids);
+        call.wait_end = Some(WaitEnd {
+            at: self.now() + wait,
+            encode: &encode_with_wait,
+        });
         let (holds, granted, attempt, answer) = loop {
             let limit = if wait.is_zero() {
                 AttemptLimit::for_quick_call(self.attempt_timeout)

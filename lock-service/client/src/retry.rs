@@ -45,6 +45,9 @@ const SLOW_ANSWERS: u32 = 2;
 const NORMAL_ATTEMPT: Duration = Duration::from_secs(1);
 pub(crate) const SLOW_ATTEMPT: Duration = Duration::from_secs(3);
 
+/// A wait is shortened only by at least this much, so that most acquires are encoded once.
+const SMALLEST_CUT: Duration = Duration::from_millis(100);
+
 /// What happens if the request is sent twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
@@ -140,6 +143,15 @@ impl AttemptLimit {
     }
 }
 
+/// The end of an acquire's wait. The cluster counts a wait from the attempt that it queues, which can come much later
+/// than the call: after a burst, an election or a full queue.
+#[derive(Clone, Copy)]
+pub(crate) struct WaitEnd<'a> {
+    pub(crate) at: BootTime,
+    /// Encodes the request with this wait.
+    pub(crate) encode: &'a (dyn Fn(Duration) -> Result<WireRequest, Error> + Sync),
+}
+
 /// The state of one call across its attempts.
 pub(crate) struct Call<'a> {
     transport: &'a Arc<Transport>,
@@ -152,6 +164,8 @@ pub(crate) struct Call<'a> {
     pub(crate) shortest_attempt: Duration,
     /// When the most urgent lease of a renewal runs out of time. The backoff ends before it.
     pub(crate) urgent: Option<BootTime>,
+    pub(crate) wait_end: Option<WaitEnd<'a>>,
+    is_shortened: bool,
     /// How long the call may take from its first attempt, in addition to its wait in a queue. The wait is only added
     /// once a node has answered.
     timeout: Duration,
@@ -234,6 +248,8 @@ impl<'a> Call<'a> {
             is_periodic: false,
             shortest_attempt: Duration::ZERO,
             urgent: None,
+            wait_end: None,
+            is_shortened: false,
             timeout,
             began: None,
             delayed: Duration::ZERO,
@@ -279,6 +295,22 @@ impl<'a> Call<'a> {
             }
         }
         self.began = Some(self.now());
+        Ok(())
+    }
+
+    /// Asks only for the rest of the wait, unless the cluster may know the request, and so would reject another body.
+    fn shorten_wait(&mut self) -> Result<(), Error> {
+        // A node also rejects the access token of a request that is in the queue.
+        let may_be_known = self.uncertain_since.is_some() || self.token_rejected.is_some();
+        let Some(end) = self.wait_end.filter(|_| !may_be_known) else {
+            return Ok(());
+        };
+        let wait = end.at.saturating_since(self.now());
+        let wait = wait.max(Duration::from_millis(1));
+        if wait + SMALLEST_CUT <= self.wait() {
+            self.request.body = (end.encode)(wait)?.body;
+            (self.effect, self.is_shortened) = (Effect::OnceFor { wait }, true);
+        }
         Ok(())
     }
 
@@ -349,6 +381,7 @@ impl<'a> Call<'a> {
                 if remaining.is_zero() || too_short {
                     return Err(self.give_up());
                 }
+                self.shorten_wait()?;
                 let next = self.ask_again.take();
                 let next = next.or_else(|| self.transport.choose_endpoint(&self.asked));
                 let endpoint = next.unwrap_or_default();
@@ -490,8 +523,11 @@ impl<'a> Call<'a> {
                 reason,
             });
         }
+        // The cluster knows the request with its earlier wait if a proxy has sent a rejected attempt twice.
+        let is_known = self.is_shortened && problem.field.as_deref() == Some("request_id");
         // A rejection that did not pass through the log tells nothing about an earlier attempt.
-        if uncertain || (self.uncertain_since.is_some() && !is_decision(&problem.code)) {
+        if uncertain || is_known || (self.uncertain_since.is_some() && !is_decision(&problem.code))
+        {
             return ReplyMeaning::Undecidable(problem.to_string());
         }
         ReplyMeaning::Refused(Box::new(problem))
@@ -579,13 +615,14 @@ impl<'a> Call<'a> {
 
     fn deadline(&self) -> BootTime {
         let mut began = self.began.unwrap_or_else(|| self.now());
+        let wait = self.wait_end.map(|it| it.at.saturating_since(began));
         if !self.effect.is_repeatable() {
             // If the cluster has served other calls since this call began, it is slow but available. So count the
             // timeout from the cluster's last answer.
             let latest = began + 2 * self.timeout;
             began = self.transport.nodes.lock().served_at.clamp(began, latest);
         }
-        let mut end = began + self.delayed + self.wait() + self.timeout;
+        let mut end = began + self.delayed + wait.unwrap_or(self.wait()) + self.timeout;
         // A new call would begin with short attempts again, perhaps at a silent node. So there is time for a long attempt
         // at each of three nodes. The price: a long attempt at a silent node can use up the rest of a short lease.
         if self.effect == Effect::Renewal && self.slow_answers >= SLOW_ANSWERS {

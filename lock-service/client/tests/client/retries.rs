@@ -120,6 +120,20 @@ async fn acquire_does_not_repeat_a_wait_that_was_revoked() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn shortened_wait_that_the_cluster_knows_already_is_cancelled() {
+    let server = server(|n, _| match n {
+        0 => problem_with("quota_exceeded", json!({"retry_after_ms": 1_000})),
+        _ => problem_with("invalid_request", json!({"field": "request_id"})),
+    });
+    let client = client(&[&server]);
+    let request = client.lock("a").wait(Duration::from_secs(30));
+    let error = request.acquire().await.unwrap_err();
+    assert!(matches!(error, Error::Unknown { .. }), "{error:?}");
+    client.settle(Duration::from_secs(20)).await;
+    assert!(!server.requests("/v1/cancel").is_empty());
+}
+
+#[tokio::test(start_paused = true)]
 async fn unknown_outcome_carries_the_ids() {
     let server = server(|_, _| Reaction::Hang);
     let client = client(&[&server]).with_timeout(Duration::from_millis(1_200));
