@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -252,9 +253,8 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 		if !a.keepsToken {
 			c.bearer.accepted.Store(&bearer)
 		}
-		answer.sent = sent
-		if a.uncertain && answer.Granted != nil && *answer.Granted {
-			answer.sent = a.began // A faulty proxy can deliver the grant of an earlier attempt.
+		if answer.sent = sent; a.uncertain {
+			answer.uncertainSince = a.began
 		}
 		a.answer = answer
 		return 0, true
@@ -271,7 +271,8 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 		if c.bearer.current() == bearer { // Ignore the rejection if the access token has just been replaced.
 			a.rejection = answer
 		}
-	} else if !answer.Retryable || answer.Code == "held_back" { // After held_back, Lock queues instead of retrying.
+	} else if !answer.Retryable || answer.Code == "held_back" || a.mayQueue && slices.Contains(limitCodes, answer.Code) {
+		// After held_back, Lock queues instead of retrying. After a limit, it tries without waiting.
 		n.recordSuccess()
 		a.err = refused(answer, a.uncertain)
 		return 0, true

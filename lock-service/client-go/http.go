@@ -60,6 +60,8 @@ type reply struct {
 	text []byte
 	// When the attempt that got this reply was sent.
 	sent time.Duration
+	// When the call began, if the outcome of an earlier attempt is unknown. Otherwise zero.
+	uncertainSince time.Duration
 }
 
 // isAnswer reports whether the reply is an answer and not an error. The HTTP status cannot decide this, because "still

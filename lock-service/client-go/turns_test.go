@@ -159,9 +159,9 @@ func TestADeadlineAtAFullQueueReportsTheLockAsHeld(t *testing.T) {
 			if request.Body == nil || json.NewDecoder(request.Body).Decode(&body) != nil || body.WaitMS == 0 {
 				return http.StatusConflict, `{"code":"lock_held"}`
 			}
-			return http.StatusServiceUnavailable, `{"code":"limit_reached","retry_after_ms":5000}`
+			return http.StatusServiceUnavailable, `{"code":"limit_reached","retryable":true,"retry_after_ms":5000}`
 		}).client(t)
-		ctx, cancel := context.WithTimeout(t.Context(), 7*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()
 		_, err := c.Lock(ctx, "a")
 		time.Sleep(2 * probeInterval)

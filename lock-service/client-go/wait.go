@@ -1,6 +1,7 @@
 package palisade
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,6 +19,9 @@ const (
 	// If a wait ends early, the client queues again only if at least this much time is left.
 	shortestNewWait = time.Second
 )
+
+// limitCodes reject a wait if its queue is full, and any request at other limits.
+var limitCodes = []string{"limit_reached", "quota_exceeded"}
 
 // outage is what a wait remembers of its earlier attempts.
 type outage struct {
@@ -97,7 +101,7 @@ func isWaitOver(err *Error) bool {
 // hidesObstacle reports whether a wait has ended without saying if, or why, the lock is not free. A try without waiting
 // then tells a full queue from other limits, and a held lock from the wait after a restore.
 func hidesObstacle(err *Error) bool {
-	return hasCode(err, "limit_reached", "quota_exceeded") || isWaitOver(err) && !hasCode(err, "wait_timeout")
+	return hasCode(err, limitCodes...) || isWaitOver(err) && !hasCode(err, "wait_timeout")
 }
 
 // isAfterRestore reports whether err says that the cluster grants no locks yet, because it was restored from a backup.
@@ -179,7 +183,9 @@ func (c *Client) acquire(
 	call.body, undecidedID = &body, o.RequestID
 	answer, err := c.call(ctx, call)
 	call.onFirstTurn = nil // Each poll must have the same body.
+	var uncertainSince time.Duration
 	for err == nil && !*answer.Granted {
+		uncertainSince = cmp.Or(uncertainSince, answer.uncertainSince)
 		if !isQueued {
 			// The cluster counts the wait from the first request, which may have waited for its turn in the client.
 			isQueued, call.mayQueue, call.until = true, false, max(until, answer.sent+wait)+c.timeout
@@ -192,6 +198,8 @@ func (c *Client) acquire(
 	if err != nil {
 		return nil, err
 	}
+	// A faulty proxy can deliver a lost response to any later request, and so shift all responses after it.
+	answer.sent = cmp.Or(uncertainSince, answer.uncertainSince, answer.sent)
 	if o.hasOr {
 		// The lease shares o, and may be renewing.
 		lease.mutex.Lock()

@@ -202,8 +202,13 @@ async function requestLocks(
   const beforeFirstPoll = (): void => {
     body.wait_ms = Math.ceil(waitLeft());
   };
-  const options = quickOptions(cluster, wanted, limit);
   let sent = now();
+  // A faulty proxy can deliver a lost response to any later request, and so shift all responses after it.
+  let failingSince = Infinity;
+  const onFailure = (): void => {
+    failingSince = Math.min(failingSince, sent);
+  };
+  const options = { ...quickOptions(cluster, wanted, limit), onFailure };
   const firstPoll = waiting && { beforeFirstPoll, onRejection: waiting.onRejection, signal };
   let reply = await cluster.call(path, body, { ...options, ...firstPoll });
   if (reply["granted"] !== true) {
@@ -215,7 +220,7 @@ async function requestLocks(
       reply = await cluster.call(path, body, polling).catch(throwAsUndecided);
     } while (reply["granted"] !== true);
   }
-  await lease.hold(sent, reply);
+  await lease.hold(Math.min(failingSince, sent), reply);
   // The caller then cancels the request. After a release, the unused grant would count as an attempt.
   if (wanted.isJob) signal?.throwIfAborted();
   const tokens = tokensOf(reply["locks"]);

@@ -10,10 +10,11 @@ import time
 import pytest
 from client_program import PATIENCE
 from cluster import eventually
-from scripted_nodes import HANG, Answer, Json, Request, problem
+from scripted_nodes import DROP, HANG, Answer, Json, Request, problem
 from users import (
     ACQUIRE,
     DEADLINE_SECONDS,
+    LOCK_HELD,
     LONG_TTL_MS,
     NO_LEADER,
     RELEASES,
@@ -114,6 +115,42 @@ def test_grant_after_a_wait_is_not_trusted_for_too_long(user: User, delay: int, 
         assert answer["error"] in ("unavailable", "lost") and user.nodes.to(RENEW), answer
 
 
+@pytest.mark.parametrize("polls", [0, 1], ids=["to the retry", "to the next poll"])
+def test_grant_after_a_lost_response_is_counted_from_the_first_attempt(user: User, polls: int) -> None:
+    """A faulty proxy delivers the first attempt's grant to a later request, and no renewal succeeds."""
+    arrivals: list[float] = []
+
+    def shift_responses(request: Request, answer: Json) -> Answer | None:
+        arrivals.append(time.monotonic())
+        if len(arrivals) == 1:
+            time.sleep(2)
+            return DROP
+        answer["renew_after_ms"] = SHORT_TTL_MS // 3
+        return STILL_WAITING if len(arrivals) <= 1 + polls else None
+
+    acquire = always(ACQUIRE, shift_responses)
+    user.open(lambda it, answer: NO_LEADER if it.path == RENEW else acquire(it, answer), request_timeout_ms=10_000)
+    answer = user.lock(ttl_ms=SHORT_TTL_MS, timeout_ms=polls * WAIT_MS)
+    if "ok" in answer:
+        time.sleep(max(arrivals[0] + DEADLINE_SECONDS - time.monotonic(), 0))
+        assert user.program.ask("check").get("error") == "lost"
+    else:
+        assert answer["error"] in ("unavailable", "lost", "unknown") and user.nodes.to(RENEW), answer
+
+
+def test_grant_long_after_a_lost_response_is_renewed_and_used(user: User) -> None:
+    def grant_late(request: Request, answer: Json) -> Answer | None:
+        time.sleep(0.3)
+        return STILL_WAITING if time.monotonic() < began + SHORT_TTL_MS / 1000 + 1 else None
+
+    acquire, renew = at_first((ACQUIRE,), reply(DROP), grant_late), at_first((RENEW,), reply(NO_LEADER))
+    user.open(lambda it, answer: acquire(it, answer) or renew(it, answer))
+    user.node_of_a_read()  # A program's first request can be slow by itself.
+    began = time.monotonic()
+    user.hold(ttl_ms=SHORT_TTL_MS, timeout_ms=WAIT_MS)
+    assert len(user.nodes.to(RENEW)) > 1
+
+
 @pytest.mark.without("rust")
 def test_renewal_from_before_the_grant_is_no_loss(user: User) -> None:
     """A lease with metadata exists before its acquire. Nodes do not renew such a lease, so the client must."""
@@ -183,6 +220,55 @@ def test_waiter_queues_again_unless_its_lease_was_revoked(user: User) -> None:
     user.open(always(ACQUIRE, end_lease))
     assert "error" in user.lock(timeout_ms=WAIT_MS)
     assert len(leases) == 2, leases
+
+
+def test_wait_that_is_admitted_late_asks_only_for_the_time_that_is_left(user: User) -> None:
+    full_queue = problem(503, "limit_reached", True, retry_after_ms=1_000)
+    arrivals: list[float] = []
+
+    def admit_late(request: Request, answer: Json) -> Answer | None:
+        arrivals.append(time.monotonic())
+        if not request.body.get("wait_ms"):
+            return LOCK_HELD
+        return full_queue if time.monotonic() < arrivals[0] + 3 else None
+
+    def is_shortened() -> bool:
+        arrivals.clear()
+        if "ok" not in user.lock(timeout_ms=WAIT_MS):
+            return False
+        user.ok("unlock")
+        return bool(user.nodes.to(ACQUIRE)[-1].body["wait_ms"] <= WAIT_MS - 900)
+
+    user.open(always(ACQUIRE, admit_late), request_timeout_ms=2_000)
+    # On a busy machine, an attempt can time out. Then its retries must have the same body.
+    eventually("a wait is shortened", is_shortened)
+
+
+@pytest.mark.without("rust")
+def test_wait_at_a_full_queue_pauses_as_asked_and_ends_as_held(user: User) -> None:
+    """Rust reports the limit."""
+    full_queue = problem(503, "limit_reached", True, retry_after_ms=5_000)
+    user.open(
+        always(ACQUIRE, lambda it, _: full_queue if it.body.get("wait_ms") else LOCK_HELD), request_timeout_ms=4_000
+    )
+
+    def is_held() -> bool:
+        before = len(user.nodes.to(ACQUIRE))
+        answer = user.lock(timeout_ms=3_000)
+        # The second one can be sent at the timeout.
+        assert len({it.body["lease"] for it in user.nodes.to(ACQUIRE)[before:] if it.body.get("wait_ms")}) <= 2
+        return answer.get("error") == "held"
+
+    # On a busy machine, attempts can time out. Then the client rightly says that the cluster is unavailable.
+    eventually("a wait ends as held", is_held)
+
+
+def test_lease_that_ends_at_the_timeout_does_not_hide_a_restore(user: User) -> None:
+    ended = problem(409, "lease_ended", lease_end="lease_expired")
+    restored = problem(409, "lock_held", reason="restored")
+    user.open(always(ACQUIRE, lambda it, _: ended if it.body.get("wait_ms") else restored))
+    answer = user.lock(timeout_ms=900)
+    assert answer.get("error") == "unavailable", answer
 
 
 @pytest.mark.nodes(0)

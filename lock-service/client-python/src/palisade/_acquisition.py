@@ -75,7 +75,10 @@ class Acquisition:
         return max(min(self._resume_at - now(), CHECK_INTERVAL), 0.0)
 
     def next_request(self) -> Request:
-        self._sent, self.must_end_lease = now(), False
+        self.must_end_lease = False
+        # A faulty proxy can deliver a lost response to any later request, and so shift all responses after it.
+        if self._request is None or self._request.failure is None:
+            self._sent = now()
         if self._renewal is not None:
             return self._renewal.request
         if self._request is None:

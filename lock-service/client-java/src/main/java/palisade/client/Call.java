@@ -225,9 +225,9 @@ class Call {
         return sent;
     }
 
-    /** The earliest attempt to which the answer can belong. A faulty proxy can deliver a lost response to a retry. */
-    long earliestSent() {
-        return maybeApplied ? began : sent;
+    /** When the call began, if the outcome of one of its attempts is unknown. Otherwise {@code Long.MAX_VALUE}. */
+    long uncertainSince() {
+        return maybeApplied ? began : Long.MAX_VALUE;
     }
 
     /**

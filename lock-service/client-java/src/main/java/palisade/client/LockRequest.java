@@ -473,15 +473,18 @@ public final class LockRequest {
         long latest = Math.max(until, now()) + client.cluster.timeout;
         // A node can hang after it has granted the lock. Short requests let the client learn of the grant soon.
         long poll = Math.min(Json.number(body, "wait_ms"), Math.min(ttl / 2, MAX_POLL));
+        // A faulty proxy can deliver a lost response to any later request, and so shift all responses after it.
+        long uncertainSince = acquire.uncertainSince();
         while (!Boolean.TRUE.equals(reply.get("granted"))) {
             // A job stays with its request. One that it had given up could be granted, and use up an attempt.
             acquire = client.call(path, body).until(latest).waiting(poll).patientUntil(isJob ? 0 : latest);
             reply = continueWait(lease, acquire, id);
+            uncertainSince = Math.min(uncertainSince, acquire.uncertainSince());
         }
         Map<String, Long> tokens = new LinkedHashMap<>();
         Map<String, Long> granted = Question.tokensOf(reply.get("locks"));
         lockNames().stream().filter(granted::containsKey).forEach(name -> tokens.put(name, granted.get(name)));
-        return lease.hold(acquire.earliestSent(), reply, Collections.unmodifiableMap(tokens));
+        return lease.hold(Math.min(uncertainSince, acquire.sent()), reply, Collections.unmodifiableMap(tokens));
     }
 
     /** The request is in the queue. So it may be granted after any error that is not the cluster's decision about it. */
