@@ -153,6 +153,14 @@ func TestTheTimeUntilTheFirstTurnCountsAgainstTheWait(t *testing.T) {
 }
 
 func TestADeadlineAtAFullQueueReportsTheLockAsHeld(t *testing.T) {
+	waitAtAFullQueue(t)
+}
+
+func TestAFullQueueIsNoOutage(t *testing.T) {
+	waitAtAFullQueue(t, ThroughOutages())
+}
+
+func waitAtAFullQueue(t *testing.T, options ...Option) {
 	synctest.Test(t, func(t *testing.T) {
 		c := nodeInMemory(func(request *http.Request) (int, string) {
 			var body order
@@ -163,7 +171,7 @@ func TestADeadlineAtAFullQueueReportsTheLockAsHeld(t *testing.T) {
 		}).client(t)
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()
-		_, err := c.Lock(ctx, "a")
+		_, err := c.Lock(ctx, "a", options...)
 		time.Sleep(2 * probeInterval)
 		if !errors.Is(err, ErrHeld) || !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("got %v, want a held lock and the context's error", err)

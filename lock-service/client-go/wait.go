@@ -72,12 +72,12 @@ func (c *Client) wait(ctx, parent context.Context, o *order) (*Lock, error) {
 			continue
 		case refusal != nil && isWaitOver(refusal) && timeLeft >= shortestNewWait:
 			// The wait ended early, because of an outage or because the cluster's settings limit the length of a wait.
-		case o.throughOutages && timeLeft > 0 && c.isOutage(refusal) && !c.isClosedSince(o.since):
-			c.logRepeated(!past.hasBegun, "still trying: ", err)
-			past.hasBegun = true
 		case queue && refusal != nil && hidesObstacle(refusal):
 			queue, queueAt = false, now()+max(refusal.problem.retryAfter(), rand.N(time.Second))
 			continue
+		case o.throughOutages && timeLeft > 0 && c.isOutage(refusal) && !c.isClosedSince(o.since):
+			c.logRepeated(!past.hasBegun, "still trying: ", err)
+			past.hasBegun = true
 		default:
 			return nil, o.explain(err)
 		}
