@@ -253,8 +253,9 @@ def test_wait_at_a_full_queue_pauses_as_asked_and_ends_as_held(user: User) -> No
     )
 
     def is_held() -> bool:
-        before = len(user.nodes.to(ACQUIRE))
+        before, began = len(user.nodes.to(ACQUIRE)), time.monotonic()
         answer = user.lock(timeout_ms=3_000)
+        assert answer.get("error") != "held" or time.monotonic() - began >= 3, "the wait has ended early"
         # The second one can be sent at the timeout.
         assert len({it.body["lease"] for it in user.nodes.to(ACQUIRE)[before:] if it.body.get("wait_ms")}) <= 2
         return answer.get("error") == "held"
