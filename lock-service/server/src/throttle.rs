@@ -23,6 +23,9 @@ pub const MAX_WORK_AT_ONCE: u64 = 1_024;
 const MIN_PAUSE: Duration = Duration::from_millis(2);
 /// Work also seems long if the process was paused, or if the node replays its log.
 const MAX_PAUSE: Duration = Duration::from_millis(250);
+/// Reads run on another thread, with a copy of the lock table, so only a lasting flood of them harms other requests.
+/// They may owe this much pause, which allows a second of work: enough to list 100,000 locks.
+const CREDIT_OF_READS: Duration = Duration::from_secs(6);
 
 pub fn is_heavy(work: u64) -> bool {
     work > MAX_LIGHT_WORK
@@ -48,7 +51,10 @@ impl Default for Throttles {
     fn default() -> Self {
         Self {
             bodies: Throttle::new(8),
-            reads: Throttle::new(8),
+            reads: Throttle {
+                credit: CREDIT_OF_READS,
+                ..Throttle::new(8)
+            },
             changes: Throttle::new(8),
             releases: Throttle::new(8),
             repeats: Throttle::new(8),
@@ -75,8 +81,10 @@ type Class = (Option<Principal>, u32);
 
 #[derive(Debug)]
 pub struct Throttle {
-    /// Heavy work may use 1/N of the time.
+    /// Heavy work may use about 1/N of the time.
     time_divisor: u32,
+    /// Work goes on without a pause until `busy_until` is this far ahead.
+    credit: Duration,
     busy_until: Mutex<Option<Instant>>,
     /// Only the first request of each class waits for `permits`. So the classes alternate, however long their queues are.
     classes: Mutex<BTreeMap<Class, Weak<Queue<()>>>>,
@@ -94,6 +102,7 @@ impl Throttle {
     fn new(time_divisor: u32) -> Self {
         Self {
             time_divisor,
+            credit: Duration::ZERO,
             busy_until: Mutex::default(),
             classes: Mutex::default(),
             permits: Arc::new(Semaphore::new(MAX_WORK_AT_ONCE as usize)),
@@ -135,7 +144,10 @@ impl Throttle {
     /// Waits until the pause is over. The work of other nodes can extend it, but not for ever.
     pub async fn pause(&self) {
         let latest = Instant::now() + MAX_PAUSE;
-        let end = || Some((*self.busy_until.lock())?.min(latest));
+        let end = || {
+            let busy_until = (*self.busy_until.lock())?;
+            Some(busy_until.checked_sub(self.credit)?.min(latest))
+        };
         while let Some(end) = end().filter(|end| *end > Instant::now() + MIN_PAUSE) {
             sleep_until(end).await;
         }
@@ -146,7 +158,8 @@ impl Throttle {
         let now = Instant::now();
         let mut busy_until = self.busy_until.lock();
         let from = busy_until.map_or(now, |until| until.max(now));
-        *busy_until = Some((from + took * (self.time_divisor - 1)).min(now + MAX_PAUSE));
+        let latest = now + self.credit + MAX_PAUSE;
+        *busy_until = Some((from + took * (self.time_divisor - 1)).min(latest));
     }
 
     /// Calls `work`, and records how long it takes.
@@ -194,6 +207,23 @@ mod tests {
             requests.push(other);
             assert_eq!(turns(&requests, 9_000 * MS).await[10], Some(60));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn reads_pause_only_after_a_second_of_work() {
+        let reads = Throttles::default().reads;
+        let read_for = async |total: Duration| {
+            let began = Instant::now();
+            for _ in 0..total.as_millis() / 10 {
+                reads.pause().await;
+                tokio::time::advance(10 * MS).await;
+                reads.add_work(10 * MS);
+            }
+            began.elapsed()
+        };
+        assert_eq!(read_for(900 * MS).await, 900 * MS);
+        assert!(read_for(1_100 * MS).await >= 6_000 * MS);
+        assert_eq!(read_for(1_000 * MS).await, 7_000 * MS);
     }
 
     #[tokio::test(start_paused = true)]
