@@ -1,7 +1,7 @@
 //! Serves the web console: a page for people at `/`, its files, and the extra routes that only this page reads.
 //!
 //! The page shows names, owners and values that untrusted clients have chosen. So its content security policy allows
-//! only the page's own script, and does not let the script turn text into markup.
+//! only the page's own scripts, and does not let them turn text into markup.
 
 use axum::extract::State;
 use axum::http::{HeaderMap, Method, Uri, header};
@@ -21,8 +21,37 @@ use super::{App, console_jobs};
 use crate::auth::{Caller, Role};
 use crate::http::problem::Failure;
 
+/// The URL path and the content of each of these files.
+macro_rules! scripts {
+    ($($name:literal),* $(,)?) => {
+        &[$((concat!("/console/", $name), include_str!(concat!("../console/", $name)))),*]
+    };
+}
+
 const PAGE: &str = include_str!("../console/index.html");
-const SCRIPT: &str = include_str!("../console/console.js");
+/// The page's ES modules. It loads `console.js`, which imports the others.
+const SCRIPTS: &[(&str, &str)] = scripts![
+    "api.js",
+    "cluster.js",
+    "console.js",
+    "dialogs.js",
+    "dom.js",
+    "events.js",
+    "health.js",
+    "jobs.js",
+    "leases.js",
+    "lock.js",
+    "locks.js",
+    "renewal.js",
+    "route.js",
+    "schedule.js",
+    "session.js",
+    "state.js",
+    "stream.js",
+    "views.js",
+    "widgets.js",
+    "words.js",
+];
 const STYLE: &str = include_str!("../console/console.css");
 const ICON: &str = include_str!("../console/icon.svg");
 /// What `/` shows to clients other than browsers, such as curl.
@@ -35,9 +64,12 @@ const RECENT_EVENTS: usize = 200;
 
 /// The routes of the page and its files. They contain no data and need no authentication.
 pub fn files() -> Router<App> {
-    Router::new()
+    let mut router = Router::new();
+    for &(path, script) in SCRIPTS {
+        router = router.route(path, file("text/javascript", script));
+    }
+    router
         .route("/", any(page))
-        .route("/console/console.js", file("text/javascript", SCRIPT))
         .route("/console/console.css", file("text/css", STYLE))
         .route("/console/icon.svg", file("image/svg+xml", ICON))
 }
