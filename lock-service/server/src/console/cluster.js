@@ -13,7 +13,7 @@ export async function getHistory() {
     if (member.node_id === self) return own;
     const options = { headers: authorization(state.token), signal: AbortSignal.timeout(CALL_TIMEOUT_MS) };
     const answer = member.reachable && await fetch(`${location.protocol}//${member.http_address}/console/history`, options).catch(() => null);
-    return answer?.ok ? answer.json() : null;
+    return answer?.ok ? answer.json().catch(() => null) : null;
   };
   const histories = await Promise.all(members.map(ask));
   const known = histories.filter(Boolean);

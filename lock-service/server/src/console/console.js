@@ -1,68 +1,43 @@
-// The console of Palisade: reads the data of the current view again and again, and draws the page around it.
+// The console of Palisade: draws the page around the current view, and handles its keys. `views.js` lists the views.
 
-import { Problem, get, reconsider } from './api.js';
 import { h, update } from './dom.js';
-import { health, movedFrom } from './health.js';
+import { isOutdated, isStale } from './freshness.js';
+import { drawHealth } from './health.js';
+import { refresh } from './refresh.js';
 import { LISTS, TITLES, route } from './route.js';
 import { soon, start } from './schedule.js';
-import { mayListLeases, signIn, signOut } from './session.js';
+import { account, mayListLeases, resumeSession, signIn } from './session.js';
 import { state } from './state.js';
-import { follow, isBusy } from './stream.js';
+import { follow } from './stream.js';
 import { VIEWS } from './views.js';
 
+/** Whether the page was last drawn as stale. */
+let looksStale = false;
+
 function draw() {
-  const { name, subject } = route();
+  const { name, subject, place } = route();
   document.title = [subject || TITLES[name], 'Palisade'].join(' · ');
   if (state.needsToken) return update(document.body, [signIn()]);
   const tab = (to) => h('a', { href: `#/${to}`, 'aria-current': (LISTS[name] ?? name) === to ? 'page' : null }, TITLES[to]);
-  const [colour, sentence] = health();
-  const moved = movedFrom();
-  const answer = state.answers.get(location.hash);
+  const answer = state.answers.get(place);
   const content = answer ? VIEWS[name].draw(answer, subject) : [h('div', { class: 'empty' }, state.problem ?? '')];
+  looksStale = isStale();
   update(document.body, [
     h('header', null,
       h('a', { class: 'brand', href: '#/' }, h('img', { src: '/console/icon.svg', alt: '' }), 'Palisade'),
-      h('nav', null, tab(''), tab('jobs'), mayListLeases() && tab('leases'), tab('events'), tab('cluster')),
-      state.status?.caller && h('span', { class: 'account' }, `${state.status.caller.name} · `, h('button', { class: 'plain', onclick: signOut }, 'sign out'))),
-    h('div', { class: `health ${colour}` }, h('div', null, sentence, moved && h('div', { class: 'quiet' }, moved))),
-    h('div', { class: state.lostAt === null ? '' : 'old' }, h('main', { id: `view-${name}` }, ...content.flat(2).filter(Boolean))),
+      h('nav', null, Object.keys(TITLES).filter((to) => to !== 'leases' || mayListLeases()).map(tab)),
+      account()),
+    drawHealth(),
+    h('div', { class: looksStale && 'old' }, h('main', { id: `view-${name}` }, ...content.flat(2).filter(Boolean))),
   ]);
 }
 
-let lastShown = 0;
-
-async function refresh() {
-  if (document.hidden || state.needsToken) return draw();
-  const started = performance.now();
-  const { name, subject } = route();
-  const view = VIEWS[name];
-  const { hash } = location;
-  try {
-    state.cluster = await get('/v1/cluster');
-    state.status = await get('/console/status');
-    state.wasRejected = false;
-    if (!state.cluster.leader || state.base !== location.origin) reconsider();
-    follow(view.events?.(subject) ?? null);
-    const data = await view.load(subject);
-    // An answer to an older question may arrive last.
-    if (started < lastShown) return;
-    lastShown = started;
-    if (state.answers.size > 20) state.answers.clear();
-    state.answers.set(hash, data);
-    state.problem = null;
-    if (hash !== location.hash) return soon(0);
-  } catch (error) {
-    if (error instanceof Problem) {
-      state.problem = error.message;
-      state.answers.delete(hash);
-    }
-  }
-  draw();
-  soon(isBusy() || state.lostAt !== null ? Math.min(2000, view.every) : view.every);
-}
-
 window.onhashchange = () => {
-  state.notice = null;
+  const { place } = route();
+  // An old answer is better than none only if no new one will come.
+  if (state.hasReadyNode && state.answers.has(place) && isOutdated(state.answers.get(place))) state.answers.delete(place);
+  Object.assign(state, { notice: null, problem: null, record: null });
+  follow(null);
   scrollTo(0, 0);
   draw();
   soon(0);
@@ -90,6 +65,7 @@ document.onkeydown = (event) => {
 };
 // Ages and countdowns. The thousands of marks of the jobs are too many to draw each second.
 setInterval(() => {
-  if (!document.hidden && !state.needsToken && route().name !== 'jobs') draw();
+  if (!document.hidden && !state.needsToken && (route().name !== 'jobs' || isStale() !== looksStale)) draw();
 }, 1000);
+resumeSession();
 start({ refresh, draw });

@@ -6,12 +6,12 @@ export function h(tag, properties, ...children) {
   for (const [name, value] of Object.entries(properties ?? {})) {
     if (value === undefined || value === null || value === false) continue;
     if (name.startsWith('on')) element[name] = value;
-    else if (name === 'width') element.style.width = value;
+    else if (name === 'width' || name === 'left') element.style[name] = value;
     else if (name === 'grow') element.style.flexGrow = value;
     else if (name === 'title') element.title = printable(value);
     else element.setAttribute(name, value === true ? '' : value);
   }
-  const shown = children.flat(2).filter((child) => child !== null && child !== undefined && child !== false);
+  const shown = children.flat(Infinity).filter((child) => child !== null && child !== undefined && child !== false);
   element.append(...shown.map((child) => (typeof child === 'string' ? printable(child) : child)));
   return element;
 }
@@ -23,7 +23,7 @@ function printable(text) {
   return text.replace(HIDDEN, (hidden) => `\\u{${hidden.codePointAt(0).toString(16)}}`);
 }
 
-const HANDLERS = ['onclick', 'oninput', 'onsubmit'];
+const HANDLERS = ['onchange', 'onclick', 'oninput', 'onsubmit'];
 
 /** Gives `old` these children, and keeps elements that stay the same, with their focus and selection. */
 export function update(old, children) {
@@ -35,6 +35,8 @@ export function update(old, children) {
       if (before.data !== next.data) before.data = next.data;
       return;
     }
+    // An input that somebody has edited no longer follows its attribute.
+    if (before.nodeName === 'INPUT' && before.defaultValue !== next.defaultValue && before !== document.activeElement) before.value = next.value;
     for (const { name } of [...before.attributes]) {
       if (name !== 'style' && !next.hasAttribute(name)) before.removeAttribute(name);
     }

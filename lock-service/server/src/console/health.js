@@ -1,13 +1,14 @@
 // The sentence at the top of the page.
 
 import { h } from './dom.js';
+import { staleness } from './freshness.js';
 import { state } from './state.js';
 import { count, duration } from './words.js';
 
-export function health() {
+function health() {
   const { cluster } = state;
   if (state.lostAt !== null) {
-    return ['bad', `No node has responded for ${duration(performance.now() - state.lostAt)}. Retrying automatically. The data below is stale.`];
+    return ['bad', `No node has responded for ${duration(performance.now() - state.lostAt)}. Retrying automatically.`];
   }
   if (!cluster) return ['quiet', 'Connecting…'];
   const { verdict, leader } = cluster;
@@ -27,7 +28,16 @@ export function health() {
   return ['good', `All ${cluster.members.length} nodes are healthy. ${leader.name} is the leader.`];
 }
 
-export function movedFrom() {
+function movedFrom() {
   if (state.base === location.origin || state.lostAt !== null) return null;
   return `${location.host}, which served this page, is not available. The data now comes from ${new URL(state.base).host}.`;
+}
+
+export function drawHealth() {
+  const [colour, sentence] = health();
+  const [stale, moved] = [staleness(), movedFrom()];
+  // What was healthy when the stale data was read need not be so now.
+  const isDoubtful = stale && (colour === 'good' || colour === 'quiet');
+  return h('div', { class: `health ${isDoubtful ? 'warn' : colour}` },
+    h('div', null, !isDoubtful && sentence, stale && h('div', null, h('b', null, stale)), moved && h('div', { class: 'quiet' }, moved)));
 }

@@ -1,9 +1,10 @@
 // The list of jobs, and the history of one job.
 
 import { h } from './dom.js';
+import { since } from './freshness.js';
 import { searched } from './route.js';
 import { oneLine, restCount, searchField } from './widgets.js';
-import { ago, count, date, duration, encode, since } from './words.js';
+import { ago, count, date, duration, encode, fineDuration } from './words.js';
 
 /** Shows how a hold has ended, and why. */
 function holdResult(hold) {
@@ -39,7 +40,7 @@ export function drawHistory(history) {
         h('td', { 'data-label': hold.attempt && 'attempt' }, hold.attempt?.toString()),
         h('td', { class: 'owner' }, oneLine('', hold.owner || '(no name)')),
         h('td', { class: 'name whole', 'data-label': 'fencing token' }, String(hold.token)),
-        h('td', { class: 'number' }, hold.duration_ms < 1000 ? `${hold.duration_ms} ms` : duration(hold.duration_ms))),
+        h('td', { class: 'number' }, fineDuration(hold.duration_ms))),
       why && wideRow('reason', why),
       hold.follows_missed_run && wideRow('gap', h('b', { class: 'bad' }, 'One or more runs were missed here.')),
     ].filter(Boolean);

@@ -1,14 +1,23 @@
 // The list of leases, and the page of one lease.
 
+import { get } from './api.js';
 import { h } from './dom.js';
 import { lifeline, mood, renewal } from './renewal.js';
 import { backLink, searched } from './route.js';
 import { fact, listed, restCount, searchField } from './widgets.js';
 import { owner } from './words.js';
 
+/** The lease of a holder. `null` if it has ended, or if the access token may not read it. */
+export function getLease(holder) {
+  return get(`/v1/leases/${holder.lease_id}?consistency=stale`).catch((error) => (error.status < 500 ? null : Promise.reject(error)));
+}
+
+/** The locks that a lease holds besides this one. */
+export const otherLocks = (lease, lock) => (lease?.holds ?? []).map((hold) => hold.lock).filter((other) => other !== lock);
+
 export function drawLeases(data) {
   const row = (lease) => {
-    const alive = renewal(lease, data.at);
+    const alive = renewal(lease);
     return h('tr', { class: 'link' },
       h('td', null, h('a', { href: `#/lease/${lease.lease_id}` }, lease.owner || h('span', { class: 'quiet' }, '(no name)'))),
       h('td', null, lease.first && h('span', { class: 'name' }, lease.first), lease.holds > 1 && h('span', { class: 'quiet' }, ` and ${lease.holds - 1} more`), lease.holds + lease.waits === 0 && h('span', { class: 'quiet' }, 'no lock')),
@@ -27,7 +36,7 @@ export function drawLeases(data) {
 }
 
 export function drawLease(data) {
-  const alive = renewal(data, data.at);
+  const alive = renewal(data);
   const metadata = Object.entries(data.metadata ?? {}).map(([key, value]) => `${key}: ${value}`).join('\n');
   return [
     backLink(),

@@ -2,8 +2,7 @@
 
 import { h } from './dom.js';
 import { redraw, soon } from './schedule.js';
-import { TOKEN_KEY, state } from './state.js';
-import { follow } from './stream.js';
+import { changeToken, state } from './state.js';
 
 export function mayFree(lock) {
   const { caller } = state.status;
@@ -13,29 +12,49 @@ export function mayFree(lock) {
 /** The list names the locks of all leases, so a token that is limited to some prefixes cannot read it. */
 export const mayListLeases = () => state.status?.caller?.read.includes('') ?? true;
 
+/**
+ * A browser cannot send other characters in a header, so every request would fail.
+ * @param {string} token
+ * @returns {?string}
+ */
+function findMistake(token) {
+  if (token === '') return 'Enter an access token.';
+  const wrong = /[^ -~]/u.exec(token);
+  return wrong && `An access token cannot contain ${wrong[0]} (character ${wrong.index + 1}). Copy it again, without quotes.`;
+}
+
+/** Checks the access token that this tab has stored. */
+export function resumeSession() {
+  const mistake = state.token !== null && findMistake(state.token);
+  if (mistake) changeToken(null, mistake);
+}
+
 export function signIn() {
   const onsubmit = (event) => {
     event.preventDefault();
-    state.token = event.target.token.value.trim();
-    sessionStorage.setItem(TOKEN_KEY, state.token);
-    state.needsToken = false;
-    state.wasRejected = true;
-    soon(0);
+    const token = event.target.token.value.trim();
+    const mistake = findMistake(token);
+    changeToken(mistake ? null : token, mistake);
+    if (mistake) redraw();
+    else soon(0);
   };
+  const error = state.tokenProblem && { 'aria-invalid': 'true', 'aria-describedby': 'token-problem' };
   return h('div', { class: 'signin' },
     h('h1', null, 'Palisade'),
     h('p', { class: 'quiet' }, 'This cluster requires an access token. Reading requires the role ', h('code', null, 'read'), ', force-releasing locks ', h('code', null, 'admin'), '.'),
     h('form', { onsubmit },
-      h('input', { id: 'token', name: 'token', type: 'password', placeholder: 'Token', 'aria-label': 'Token', autocomplete: 'off', autofocus: true, required: true }),
-      state.wasRejected && h('p', { class: 'bad', role: 'alert' }, 'This access token is not valid.'),
+      h('input', { id: 'token', name: 'token', type: 'password', placeholder: 'Token', 'aria-label': 'Token', autocomplete: 'off', autofocus: true, required: true, ...error }),
+      state.tokenProblem && h('p', { id: 'token-problem', class: 'bad', role: 'alert' }, state.tokenProblem),
       h('button', { class: 'primary' }, 'Sign in')),
     h('p', { class: 'quiet' }, 'The token is stored only in this tab, until you close it.'));
 }
 
-export function signOut() {
-  sessionStorage.removeItem(TOKEN_KEY);
-  Object.assign(state, { token: null, needsToken: true, wasRejected: false, status: null });
-  state.answers.clear();
-  follow(null);
-  redraw();
+/** Who is signed in. Signing out needs no node. */
+export function account() {
+  const signOut = () => {
+    changeToken(null);
+    redraw();
+  };
+  const name = state.status?.caller?.name;
+  return state.token && h('span', { class: 'account' }, name && `${name} · `, h('button', { class: 'plain', onclick: signOut }, 'sign out'));
 }

@@ -2,57 +2,52 @@
 
 import { get } from './api.js';
 import { drawCluster, getHistory } from './cluster.js';
-import { drawEvents } from './events.js';
+import { drawEvents, earlierQuery } from './events.js';
+import { drawHottest, hottestQuery } from './hottest.js';
 import { drawJobs } from './jobs.js';
 import { drawLease, drawLeases } from './leases.js';
-import { MAX_HOLDERS, drawLock } from './lock.js';
+import { drawLock, getLock } from './lock.js';
 import { drawLocks } from './locks.js';
 import { searched } from './route.js';
 import { state } from './state.js';
-import { remember } from './stream.js';
+import { drawOwner, timelineQuery } from './timeline.js';
 import { encode } from './words.js';
 
+/**
+ * @typedef {object} View
+ * @property {number} everyMs How often it is refreshed without events.
+ * @property {(subject: string) => Promise<object>} [load] A view without it shows only events or the record.
+ * @property {(subject: string) => string} [events] The query of the events that it follows.
+ * @property {(subject: string) => ?import('./record.js').RecordQuery} [record]
+ * @property {boolean} [isLocal] Whether its data is current without a quorum.
+ * @property {(answer: object, subject: string) => any[]} draw
+ */
+
+const firstPrefix = () => state.status.caller?.read[0] ?? '';
+
+const LOCK = {
+  everyMs: 2000,
+  events: (name) => `lock=${encode(name)}`,
+  record: (name) => timelineQuery('lock', name),
+  load: getLock,
+  draw: drawLock,
+};
+
+/** @type {Object<string, View>} */
 export const VIEWS = {
   '': {
-    every: 10000,
-    events: () => `prefix=${encode(state.status.caller?.read[0] ?? '')}`,
+    everyMs: 10000,
+    events: () => `prefix=${encode(firstPrefix())}`,
     load: () => get(`/console/locks?text=${encode(searched())}&show=${state.show}`),
     draw: drawLocks,
   },
-  lock: {
-    every: 2000,
-    events: (name) => `lock=${encode(name)}`,
-    async load(name) {
-      const answer = await get(`/v1/locks?name=${encode(name)}&consistency=stale`);
-      [...answer.holders, ...answer.queue].forEach(remember);
-      const inspect = (holder) => get(`/v1/leases/${holder.lease_id}?consistency=stale`).catch(() => null);
-      answer.leases = await Promise.all(answer.holders.slice(0, MAX_HOLDERS).map(inspect));
-      answer.history = await get(`/console/job?lock=${encode(name)}`);
-      return answer;
-    },
-    draw: drawLock,
-  },
-  jobs: {
-    every: 5000,
-    load: () => get(`/console/jobs?text=${encode(searched())}`),
-    draw: drawJobs,
-  },
-  leases: {
-    every: 3000,
-    load: () => get(`/console/leases?text=${encode(searched())}`),
-    draw: drawLeases,
-  },
-  lease: {
-    every: 2000,
-    load: (id) => get(`/v1/leases/${encode(id)}?consistency=stale`),
-    draw: drawLease,
-  },
-  events: {
-    every: 10000,
-    events: () => `prefix=${encode(searched() || (state.status.caller?.read[0] ?? ''))}`,
-    load: () => ({}),
-    draw: drawEvents,
-  },
-  cluster: { every: 5000, load: getHistory, draw: drawCluster },
+  lock: LOCK,
+  hottest: { everyMs: 5000, record: hottestQuery, draw: drawHottest },
+  owner: { everyMs: 5000, record: (name) => timelineQuery('owner', name), draw: drawOwner },
+  jobs: { everyMs: 5000, load: () => get(`/console/jobs?text=${encode(searched())}`), draw: drawJobs },
+  job: LOCK,
+  leases: { everyMs: 3000, load: () => get(`/console/leases?text=${encode(searched())}`), draw: drawLeases },
+  lease: { everyMs: 2000, load: (id) => get(`/v1/leases/${encode(id)}?consistency=stale`), draw: drawLease },
+  events: { everyMs: 5000, events: () => `prefix=${encode(searched() || firstPrefix())}`, record: earlierQuery, draw: drawEvents },
+  cluster: { everyMs: 5000, isLocal: true, load: getHistory, draw: drawCluster },
 };
-VIEWS.job = VIEWS.lock;

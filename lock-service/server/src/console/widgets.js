@@ -1,8 +1,8 @@
 // Parts that several views show.
 
 import { h } from './dom.js';
-import { lockLink, route, searched } from './route.js';
-import { soon } from './schedule.js';
+import { lockLink, route, searched, setOption } from './route.js';
+import { redraw, soon } from './schedule.js';
 import { state } from './state.js';
 import { count } from './words.js';
 
@@ -12,6 +12,16 @@ export function searchField(label) {
     soon(150);
   };
   return h('input', { id: `search-${label}`, type: 'search', placeholder: `Find by ${label}`, 'aria-label': `Find by ${label}`, value: searched(), oninput, autocomplete: 'off', spellcheck: 'false' });
+}
+
+/** A button that sets an option of the address. */
+export function optionButton(name, value, label, isPressed) {
+  const onclick = () => {
+    setOption(name, value);
+    redraw();
+    soon(0);
+  };
+  return h('button', { class: 'plain', 'aria-pressed': isPressed !== undefined && String(isPressed), onclick }, label);
 }
 
 export function restCount(all, shown) {

@@ -18,6 +18,9 @@ export function duration(ms) {
   return part(units[first], seconds) + (second && rest >= second[1] ? ` ${part(second, rest)}` : '');
 }
 
+/** For times that can be shorter than a second. */
+export const fineDuration = (ms) => (ms < 1000 ? `${Math.round(ms)} ms` : duration(ms));
+
 export const count = (number, one, many) => `${number.toLocaleString('en')} ${number === 1 ? one : many}`;
 export const shortId = (id) => id.slice(0, 8);
 export const owner = (named) => named || 'an unnamed owner';
@@ -30,10 +33,6 @@ export const DELAYS = {
 };
 
 export const ago = (ms) => (ms < 1000 ? 'just now' : `${duration(ms)} ago`);
-
-/** A time from an answer, as it is now. */
-export const since = (ms, at) => ms + performance.now() - at;
-export const left = (ms, at) => Math.max(0, ms - (performance.now() - at));
 
 /** In the browser's time zone, as `2026-12-28 03:00:00`. */
 export const date = (unixMs) => new Date(unixMs).toLocaleString('sv-SE');

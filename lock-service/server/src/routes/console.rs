@@ -3,12 +3,14 @@
 //! The page shows names, owners and values that untrusted clients have chosen. So its content security policy allows
 //! only the page's own scripts, and does not let them turn text into markup.
 
+use std::collections::BTreeMap;
+
 use axum::extract::State;
 use axum::http::{HeaderMap, Method, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, any, get};
 use axum::{Json, Router};
-use lock_model::{History, LeaseSummary, LockName, LockSummary, LockTable, Mode, Timestamp};
+use lock_model::{History, LeaseSummary, LockName, LockSummary, LockTable, Mode, Owner, Timestamp};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -19,6 +21,7 @@ use super::jobs::now;
 use super::locks::delay_reason;
 use super::{App, console_jobs};
 use crate::auth::{Caller, Role};
+use crate::events::Filter;
 use crate::http::problem::Failure;
 
 /// The URL path and the content of each of these files.
@@ -37,17 +40,23 @@ const SCRIPTS: &[(&str, &str)] = scripts![
     "dialogs.js",
     "dom.js",
     "events.js",
+    "freshness.js",
     "health.js",
+    "hottest.js",
     "jobs.js",
     "leases.js",
     "lock.js",
     "locks.js",
+    "record.js",
+    "refresh.js",
     "renewal.js",
     "route.js",
     "schedule.js",
     "session.js",
+    "spans.js",
     "state.js",
     "stream.js",
+    "timeline.js",
     "views.js",
     "widgets.js",
     "words.js",
@@ -61,6 +70,8 @@ const INTRODUCTION: &str = include_str!("../console/introduction.txt");
 const MAX_ROWS: usize = 200;
 /// How many past events the page shows when it is opened.
 const RECENT_EVENTS: usize = 200;
+/// Bounds the work of a search, because each of many waiters can name a thousand locks.
+const MAX_SEARCHED_WAITS: usize = 1_000_000;
 
 /// The routes of the page and its files. They contain no data and need no authentication.
 pub fn files() -> Router<App> {
@@ -78,6 +89,7 @@ pub fn files() -> Router<App> {
 pub fn data() -> Router<App> {
     Router::new()
         .route("/console/status", get(status))
+        .route("/console/events", get(events))
         .route("/console/locks", get(locks))
         .route("/console/leases", get(leases))
         .route("/console/jobs", get(jobs))
@@ -132,7 +144,6 @@ async fn page(State(app): State<App>, method: Method, uri: Uri, headers: HeaderM
 
 async fn status(State(app): State<App>, caller: Caller) -> Result<Response, Failure> {
     let table = app.started()?.table();
-    let earlier = table.events().nth_back(RECENT_EVENTS);
     Ok(Json(json!({
         // `null` if this node requires no authentication. Otherwise the caller's name, and the prefixes of the locks
         // that the caller may read and may release by force.
@@ -144,16 +155,61 @@ async fn status(State(app): State<App>, caller: Caller) -> Result<Response, Fail
                 "admin": owner.prefixes(Role::Admin).collect::<Vec<_>>(),
             }),
         },
-        // The position after which the page shows events.
-        "recent_events": earlier.map_or(table.oldest_event_position(), |event| event.position),
+        // Ranges of time end at this date, so that the browser's clock does not matter.
+        "unix_ms": now(&table).unix_ms,
     }))
     .into_response())
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+struct EventFilter {
+    lock: Option<LockName>,
+    /// Applies if there is no `lock`.
+    #[serde(default)]
+    prefix: String,
+}
+
+impl UrlQuery for EventFilter {}
+
+/// `GET /console/events`: the position after which `GET /v1/events` sends the recent events of a lock or a prefix. It is
+/// as late as possible, because a busy cluster drops its oldest events before the page can ask for them.
+async fn events(call: Call<EventFilter>) -> Result<Response, Failure> {
+    let (app, caller, options, query) = (call.app, call.caller, call.options, call.request);
+    let filter = match query.lock {
+        Some(lock) => Filter::Lock(lock),
+        None => Filter::Prefix(query.prefix),
+    };
+    caller.check(Role::Read, filter.as_str())?;
+    let service = app.service()?;
+    service
+        .build_listing(caller.principal(), options.deadline(), move |table| {
+            let (mut after, mut found) = (table.last_position(), 0);
+            let mut newest_first = table.events().rev().peekable();
+            while found < RECENT_EVENTS
+                && let Some(event) = newest_first.next()
+            {
+                let matches = match &filter {
+                    Filter::Lock(name) => name == event.kind.lock(),
+                    Filter::Prefix(prefix) => {
+                        event.kind.lock().as_str().starts_with(prefix.as_str())
+                    }
+                };
+                if matches {
+                    found += 1;
+                    let earlier = newest_first.peek();
+                    after = earlier.map_or(table.oldest_event_position(), |it| it.position);
+                }
+            }
+            Json(json!({"after": after, "count": found})).into_response()
+        })
+        .await
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Search {
-    /// Text to search for in lock names and owners. Letter case does not matter.
+    /// Text to search for in lock names, and in the owners that hold or wait. Letter case does not matter.
     #[serde(default)]
     text: String,
     #[serde(default)]
@@ -180,12 +236,17 @@ async fn locks(call: Call<Search>) -> Result<Response, Failure> {
     service
         .build_listing(caller.principal(), options.deadline(), move |table| {
             let (mut all, mut all_waited, mut all_delayed) = (0, 0, 0);
-            let (mut rows, mut others) = (Vec::new(), Vec::new());
+            let text = search.text.as_str();
+            let waiters = find_waiters(table, text);
+            let mut ranks: [Vec<Value>; 4] = Default::default();
             for lock in table.lock_summaries() {
-                let matches = contains(lock.name.as_str(), &search.text)
-                    || lock
-                        .holders()
-                        .any(|(_, lease)| contains(lease.owner.as_str(), &search.text));
+                let waiter = waiters.get(lock.name).copied();
+                let owners = || {
+                    let holders = lock.holders().map(|(_, lease)| lease.owner);
+                    holders.chain(waiter)
+                };
+                let matches = contains(lock.name.as_str(), text)
+                    || owners().any(|owner| contains(owner.as_str(), text));
                 if !matches || !caller.may(Role::Read, lock.name.as_str()) {
                     continue;
                 }
@@ -199,14 +260,22 @@ async fn locks(call: Call<Search>) -> Result<Response, Failure> {
                     Show::Waited => waited,
                     Show::Delayed => delayed,
                 };
-                // Locks with waiters come first.
-                let rows = if waited { &mut rows } else { &mut others };
+                // The lock with exactly this name comes first, then those of exactly this owner, then those with waiters.
+                let is_exact = |name: &str| name.eq_ignore_ascii_case(text);
+                let rows = if is_exact(lock.name.as_str()) {
+                    &mut ranks[0]
+                } else if !text.is_empty() && owners().any(|owner| is_exact(owner.as_str())) {
+                    &mut ranks[1]
+                } else if waited {
+                    &mut ranks[2]
+                } else {
+                    &mut ranks[3]
+                };
                 if shown && rows.len() < MAX_ROWS {
-                    rows.push(lock_row(lock, table));
+                    rows.push(lock_row(lock, waiter, table));
                 }
             }
-            rows.append(&mut others);
-            rows.truncate(MAX_ROWS);
+            let rows: Vec<Value> = ranks.into_iter().flatten().take(MAX_ROWS).collect();
             // `all`, `waited` and `delayed` count the locks that match the search text and that the caller may read,
             // including the locks that are not in `rows`.
             let answer =
@@ -216,7 +285,30 @@ async fn locks(call: Call<Search>) -> Result<Response, Failure> {
         .await
 }
 
-fn lock_row(lock: LockSummary<'_>, table: &LockTable) -> Value {
+/// For each lock, a waiting owner whose name contains `text`. An exact match is preferred.
+fn find_waiters<'a>(table: &'a LockTable, text: &str) -> BTreeMap<LockName, &'a Owner> {
+    let mut found = BTreeMap::new();
+    if text.is_empty() {
+        return found;
+    }
+    let waits = table
+        .lease_summaries()
+        .filter(|lease| lease.wait_count() > 0 && contains(lease.owner.as_str(), text))
+        .filter_map(|lease| table.lease(lease.id).map(|view| (view.waits, lease.owner)))
+        .flat_map(|(waits, owner)| {
+            let requests = waits.into_iter().flat_map(|wait| wait.locks);
+            requests.map(move |request| (request.lock, owner))
+        });
+    for (lock, owner) in waits.take(MAX_SEARCHED_WAITS) {
+        let known = found.entry(lock).or_insert(owner);
+        if owner.as_str().eq_ignore_ascii_case(text) {
+            *known = owner;
+        }
+    }
+    found
+}
+
+fn lock_row(lock: LockSummary<'_>, found_waiter: Option<&Owner>, table: &LockTable) -> Value {
     let clock = table.clock();
     let first = lock.holders().next();
     // The time since the holder last renewed its lease, if this time is longer than half of the TTL.
@@ -232,6 +324,7 @@ fn lock_row(lock: LockSummary<'_>, table: &LockTable) -> Value {
         "limit": lock.mode().and_then(Mode::limit),
         "holders": lock.holder_count(),
         "waiting": lock.queue_length(),
+        "found_waiter": found_waiter.map(|owner| owner.as_str()),
         "held_ms": first.map(|(granted_at, _)| granted_at.ms_until(clock)),
         "silent_ms": silent_ms,
         "never_expires": first.is_some_and(|(_, lease)| lease.deadline == Timestamp::NEVER),
@@ -276,7 +369,7 @@ async fn leases(call: Call<Search>) -> Result<Response, Failure> {
         .await
 }
 
-/// `GET /console/jobs`: the jobs whose name or last owner matches. Those in trouble come first.
+/// `GET /console/jobs`: the jobs whose name or last owner matches. An exact name comes first, then those in trouble.
 async fn jobs(call: Call<Search>) -> Result<Response, Failure> {
     let (app, caller, options, search) = (call.app, call.caller, call.options, call.request);
     caller.check_somewhere(Role::Read)?;
@@ -289,7 +382,13 @@ async fn jobs(call: Call<Search>) -> Result<Response, Failure> {
                     && caller.may(Role::Read, lock.as_str())
             };
             let found = table.histories("", None).filter(matches);
-            Json(console_jobs::page(found, now(table), MAX_ROWS)).into_response()
+            Json(console_jobs::page(
+                found,
+                &search.text,
+                now(table),
+                MAX_ROWS,
+            ))
+            .into_response()
         })
         .await
 }

@@ -34,6 +34,7 @@ enum Mark {
 
 pub(super) fn page<'a>(
     jobs: impl Iterator<Item = (&'a LockName, &'a History)>,
+    searched: &str,
     now: Dated,
     max_rows: usize,
 ) -> Value {
@@ -41,8 +42,14 @@ pub(super) fn page<'a>(
         let health = health(history, now);
         (find_trouble(history, &health, now), health, lock, history)
     }));
-    jobs.sort_by_key(|(trouble, health, ..)| {
-        (trouble.is_none(), *trouble, health.due_unix_ms.is_none())
+    jobs.sort_by_key(|(trouble, health, lock, _)| {
+        let is_exact = lock.as_str().eq_ignore_ascii_case(searched);
+        (
+            !is_exact,
+            trouble.is_none(),
+            *trouble,
+            health.due_unix_ms.is_none(),
+        )
     });
     let count = |trouble| jobs.iter().filter(|it| it.0 == Some(trouble)).count();
     let rows = jobs
