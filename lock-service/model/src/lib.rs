@@ -79,7 +79,7 @@
 //! | which model version has which rule | `version`, `rules` |
 //! | the state and its indexes | `state` |
 //! | jobs, and the histories of locks | `job`, `history` |
-//! | reading the state | `read` |
+//! | reading the state | `read`, `span` |
 //! | how much memory the state takes | `memory`, `memory_use` |
 //! | stored commands and snapshots | `formats/` |
 //! | what must always be true | `invariants` |
@@ -124,6 +124,7 @@ mod restore_needs;
 mod rules;
 mod run_retention;
 mod settings;
+mod span;
 mod state;
 mod timestamp;
 mod version;
@@ -162,6 +163,7 @@ pub use recent_changes::{COMMAND_LIFETIME_MS, Moment};
 pub use refusal::{Field, Limit, LockHeldReason, Refusal};
 pub use rules::Rules;
 pub use settings::{Settings, SettingsError};
+pub use span::{EndedSpan, Span, SpanEnd, SpanOfHold};
 pub use state::{Delay as DelayView, DelayCounts, DelayReason, LockTable, Origin};
 pub use timestamp::Timestamp;
 pub use version::{ModelVersion, UnknownModelVersion};

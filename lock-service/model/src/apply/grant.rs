@@ -12,7 +12,7 @@ use crate::restore_needs::blocking_ms;
 use crate::state::{Delay, DelayReason, Held, Hold, LastGrant, Origin, Wait, change_lock};
 use crate::{
     BodyHash, EventKind, FencingToken, Grant, Job, LeaseId, LockName, LockRequest, Position,
-    RequestId, Value, WaitEnd,
+    RequestId, Span, SpanEnd, Value, WaitEnd,
 };
 
 /// The parts of a request that are needed to grant it.
@@ -82,8 +82,9 @@ impl Transition<'_> {
                 continue;
             };
             self.grant(&Request::of(&wait, &locks), queued_position);
+            self.report_granted_wait(&wait, queued_position, &locks);
             if wait.locks.first() != locks.first() {
-                self.announce_end(&wait, queued_position, WaitEnd::GotOtherLock);
+                self.announce_end(None, &wait, queued_position, WaitEnd::GotOtherLock);
             }
             let Some(id) = wait.pool else {
                 self.add_heads(wait.locks.iter().map(|it| &it.lock), &mut candidates);
@@ -102,6 +103,21 @@ impl Transition<'_> {
                 .iter()
                 .filter(|(head, _)| next.is_none_or(|next| *head < next));
             self.add_heads(changed.map(|(_, lock)| lock), &mut candidates);
+        }
+    }
+
+    /// The last events must be the grants of `locks`.
+    fn report_granted_wait(
+        &mut self,
+        wait: &Wait,
+        queued_position: Position,
+        locks: &[LockRequest],
+    ) {
+        let first = self.events.len().saturating_sub(locks.len());
+        for (event, request) in (first..self.events.len()).zip(locks) {
+            let lease = self.table.leases.get(&wait.lease);
+            let span = lease.and_then(|it| Span::of_wait(it, wait, queued_position, request));
+            self.report(span, SpanEnd::Granted, self.events[event].position);
         }
     }
 

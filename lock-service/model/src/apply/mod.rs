@@ -26,8 +26,9 @@ use crate::state::{
 };
 use crate::waiters::PoolId;
 use crate::{
-    Command, Entry, EntryOutcome, Event, EventKind, HoldEnd, LeaseEnd, LeaseId, LockName,
-    Operation, Position, Principal, Refusal, ReleasedBy, Response, Timestamp, WaitEnd,
+    Command, EndedSpan, Entry, EntryOutcome, Event, EventKind, HoldEnd, LeaseEnd, LeaseId,
+    LockName, Operation, Position, Principal, Refusal, ReleasedBy, Response, Span, SpanEnd,
+    Timestamp, WaitEnd,
 };
 
 /// An entry may have `expiry_cap` expiries, and as many grants.
@@ -40,6 +41,16 @@ impl LockTable {
     /// several commands, call this for each command, with the same index. Log indexes start at 1. A command whose index
     /// is smaller than the last index is [refused](Refusal::EntryOutOfOrder) and has no effect.
     pub fn apply(&mut self, at: Entry, command: &Command) -> EntryOutcome {
+        self.apply_and_report(at, command, &mut Vec::new())
+    }
+
+    /// Like [`Self::apply`], and appends the holds and waits that end to `ended`.
+    pub fn apply_and_report(
+        &mut self,
+        at: Entry,
+        command: &Command,
+        ended: &mut Vec<EndedSpan>,
+    ) -> EntryOutcome {
         let last = self.last_position;
         if at.index < last.index.max(1) {
             let refusal = Refusal::EntryOutOfOrder {
@@ -61,7 +72,7 @@ impl LockTable {
         self.recent_changes.forget_old(self.clock);
         self.expire_old_runs();
         let continues_entry = at.index == last.index;
-        let mut transition = Transition::new(self, at.index, command.principal.clone());
+        let mut transition = Transition::new(self, at.index, command.principal.clone(), ended);
         transition.end_overdue(command, !continues_entry);
         transition.grant_waiters();
         let position = transition.next_position();
@@ -70,6 +81,7 @@ impl LockTable {
             .and_then(|()| transition.run(&command.operation, position))
             .inspect(|response| transition.record_changes(&command.operation, response))
             .unwrap_or_else(Response::Refused);
+        transition.report_refusal(command, &response, position);
         transition.grant_waiters();
         let outcome = transition.finish(position, response);
         self.correct_version_1(&command.operation, &outcome.response);
@@ -83,6 +95,7 @@ struct Transition<'a> {
     next_position: Position,
     last_position: Position,
     events: Vec<Event>,
+    ended: &'a mut Vec<EndedSpan>,
     /// The leases and tombstones that the command creates count against this principal's quota.
     principal: Option<Principal>,
     /// Locks whose first waiter may now be grantable, because a holder, a waiter or a delay has gone. The list is not
@@ -95,7 +108,12 @@ struct Transition<'a> {
 }
 
 impl<'a> Transition<'a> {
-    fn new(table: &'a mut LockTable, index: u64, principal: Option<Principal>) -> Self {
+    fn new(
+        table: &'a mut LockTable,
+        index: u64,
+        principal: Option<Principal>,
+        ended: &'a mut Vec<EndedSpan>,
+    ) -> Self {
         let last = table.last_position;
         let ordinal = if last.index == index {
             last.ordinal.saturating_add(1)
@@ -108,6 +126,7 @@ impl<'a> Transition<'a> {
             next_position: first,
             last_position: first,
             events: Vec::new(),
+            ended,
             principal,
             changed_queues: Vec::new(),
             changed_pools: BTreeSet::new(),
@@ -141,6 +160,27 @@ impl<'a> Transition<'a> {
     fn event(&mut self, kind: EventKind) {
         let position = self.next_position();
         self.events.push(Event { position, kind });
+    }
+
+    fn report(&mut self, span: Option<Span>, end: SpanEnd, position: Position) {
+        self.ended.extend(span.map(|span| EndedSpan {
+            span,
+            end,
+            ended: self.table.clock,
+            position,
+        }));
+    }
+
+    fn report_refusal(&mut self, command: &Command, response: &Response, position: Position) {
+        if let Operation::Acquire(acquire) = &command.operation
+            && let Response::Refused(Refusal::LockHeld { lock, .. }) = response
+        {
+            let principal = command.principal.as_ref();
+            let span = self
+                .table
+                .span_of_refusal(acquire, principal, lock, position);
+            self.report(span, SpanEnd::Refused, position);
+        }
     }
 
     /// Stores the new events in the table, removes the oldest events beyond `events_max`, and returns the outcome.
@@ -285,6 +325,11 @@ impl<'a> Transition<'a> {
 
     /// Ends a wait without a grant.
     fn end_wait(&mut self, queued_position: Position, reason: WaitEnd) {
+        self.end_wait_of(None, queued_position, reason);
+    }
+
+    /// `ended` is the request's lease, if that has left the table.
+    fn end_wait_of(&mut self, ended: Option<&Lease>, queued_position: Position, reason: WaitEnd) {
         let Some(wait) = self.table.take_wait(queued_position) else {
             return;
         };
@@ -297,7 +342,7 @@ impl<'a> Transition<'a> {
         };
         let (lease, request) = (wait.lease, wait.request);
         self.note_changed_queues(&wait);
-        self.announce_end(&wait, queued_position, reason);
+        self.announce_end(ended, &wait, queued_position, reason);
         if let Some(refusal) = refusal {
             let decided = Decided {
                 request,
@@ -309,7 +354,13 @@ impl<'a> Transition<'a> {
         }
     }
 
-    fn announce_end(&mut self, wait: &Wait, queued_position: Position, reason: WaitEnd) {
+    fn announce_end(
+        &mut self,
+        ended: Option<&Lease>,
+        wait: &Wait,
+        queued_position: Position,
+        reason: WaitEnd,
+    ) {
         for locked in wait.needs.announced(&wait.locks) {
             self.event(EventKind::WaitEnded {
                 lock: locked.lock.clone(),
@@ -318,6 +369,11 @@ impl<'a> Transition<'a> {
                 queued_position,
                 reason,
             });
+            if let Some(end) = SpanEnd::of_wait(reason) {
+                let lease = ended.or_else(|| self.table.leases.get(&wait.lease).map(AsRef::as_ref));
+                let span = lease.and_then(|it| Span::of_wait(it, wait, queued_position, locked));
+                self.report(span, end, self.last_position);
+            }
         }
     }
 
@@ -333,10 +389,17 @@ impl<'a> Transition<'a> {
         for hold in &lease.holds {
             let free_at = self.lose_lock(id, &lease, hold, how, release_immediately);
             all_free_at = all_free_at.max(free_at);
+            let end = SpanEnd::of_loss(how).unwrap_or(SpanEnd::Released);
+            self.report(
+                Some(Span::of_hold(id, &lease, hold)),
+                end,
+                self.last_position,
+            );
             self.record_end(&hold.lock, HoldEnd::LeaseEnded(how));
         }
         for waiting in &lease.waits {
-            self.end_wait(waiting.queued_position, WaitEnd::LeaseEnded { how });
+            let reason = WaitEnd::LeaseEnded { how };
+            self.end_wait_of(Some(&lease), waiting.queued_position, reason);
         }
         let is_refused = |decided: &&Decided| matches!(decided.end, RequestEnd::Refused(_));
         let last_refused = lease.decided.iter().rev().find(is_refused).cloned();

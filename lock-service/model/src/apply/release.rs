@@ -9,7 +9,7 @@ use crate::memory_use::trim;
 use crate::state::{Hold, LastGrant};
 use crate::{
     Cancelled, EventKind, FencingToken, Field, Grant, HoldEnd, LeaseEnd, LeaseId, Refusal,
-    Released, ReleasedBy, RequestId, Response, Value,
+    Released, ReleasedBy, RequestId, Response, Span, SpanEnd, Value,
 };
 
 impl Transition<'_> {
@@ -122,6 +122,13 @@ impl Transition<'_> {
                 token: hold.token,
                 by,
             });
+            let end = match by {
+                ReleasedBy::Release | ReleasedBy::Revoke => SpanEnd::Released,
+                ReleasedBy::Cancel => SpanEnd::Cancelled,
+            };
+            let lease = self.table.leases.get(&id);
+            let span = lease.map(|lease| Span::of_hold(id, lease, hold));
+            self.report(span, end, self.last_position);
             self.record_end(&hold.lock, HoldEnd::Released(by));
         }
         holds

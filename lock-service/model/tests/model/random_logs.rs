@@ -5,7 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lock_model::{
-    Entry, EntryOutcome, Event, EventKind, LockTable, Principal, StoredCommand, Timestamp,
+    Entry, EntryOutcome, Event, EventKind, LockTable, Principal, Span, SpanEnd, StoredCommand,
+    Timestamp, WaitEnd,
 };
 use test_support::properties::{cases, seed};
 
@@ -163,6 +164,71 @@ fn apply_answers_random_logs_as_specified() {
     coverage.check();
     println!("{postponed} commands have postponed grants");
     assert!(postponed > 0);
+}
+
+#[test]
+fn reported_spans_are_those_that_the_events_begin_and_end() {
+    let (seed, mut ends) = (seed(), BTreeSet::new());
+    for log in 0..short_logs() / 5 {
+        let new = [Workload::new, Workload::with_pools, Workload::with_jobs][log as usize % 3];
+        let mut table = LockTable::new();
+        // By lock, lease and whether it is a hold: the owner and the start.
+        let mut open = BTreeMap::new();
+        run(new(seed.wrapping_add(log)), 500, |_, entry, command, _| {
+            let mut ended = Vec::new();
+            let outcome = table.apply_and_report(entry, &command.clone().into(), &mut ended);
+            let mut expected = Vec::new();
+            for Event { position, kind } in &outcome.events {
+                let key = |is_hold| (kind.lock().clone(), kind.lease(), is_hold);
+                let mut end = |is_hold| {
+                    let began = open.remove(&key(is_hold));
+                    expected.extend(began.map(|began| (*position, key(is_hold), began)));
+                };
+                match kind {
+                    EventKind::Queued { owner, .. } => {
+                        open.insert(key(false), (owner.clone(), table.clock()));
+                    }
+                    EventKind::Granted { owner, .. } => {
+                        end(false);
+                        open.insert(key(true), (owner.clone(), table.clock()));
+                    }
+                    EventKind::WaitEnded {
+                        reason: WaitEnd::GotOtherLock,
+                        ..
+                    } => {
+                        // The wait is reported with the lock that it got, just before.
+                        let began = open.remove(&key(false)).unwrap();
+                        let grant = outcome
+                            .events
+                            .iter()
+                            .rfind(|it| it.position < *position)
+                            .unwrap();
+                        let key = (grant.kind.lock().clone(), kind.lease(), false);
+                        expected.push((grant.position, key, began));
+                    }
+                    EventKind::WaitEnded { .. } => end(false),
+                    EventKind::Updated { .. } => {}
+                    _ => end(true),
+                }
+            }
+            let describe =
+                |it: Span| ((it.lock, it.lease, it.hold.is_some()), (it.owner, it.began));
+            ends.extend(ended.iter().map(|it| format!("{:?}", it.end)));
+            let reported = ended
+                .into_iter()
+                .filter(|it| it.end != SpanEnd::Refused)
+                .map(|it| {
+                    let (key, began) = describe(it.span);
+                    (it.position, key, began)
+                });
+            assert_eq!(Vec::from_iter(reported), expected, "{command:?}");
+            assert_eq!(
+                BTreeMap::from_iter(table.open_spans("").map(describe)),
+                open
+            );
+        });
+    }
+    assert!(ends.len() >= 7, "{ends:?}");
 }
 
 #[test]
