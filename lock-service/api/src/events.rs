@@ -140,7 +140,7 @@ pub struct LockEvent {
     pub lock: LockName,
     /// The lease that holds the lock, waits for it, or has lost it.
     pub lease_id: LeaseId,
-    /// Name of the lease's owner (`queued`, `granted`).
+    /// Name of the lease's owner (`queued`, `granted`; also `expired` and `forced`, if the node has applied that entry).
     pub owner: Option<Owner>,
     /// Id of the request (`queued`, `granted`, `wait_ended`).
     pub request_id: Option<RequestId>,

@@ -66,7 +66,7 @@ response_bodies! {
     CompareResponse, ReadyResponse, ReleaseResponse, RenewManyResponse, RenewResponse, RevokeLeaseResponse,
     SettingsResponse, SnapshotResponse, TokensChangedResponse, TokensResponse, TransferResponse, UpdateResponse, VersionResponse,
     DatedEvent, FinishResponse, ForgetOldResponse, ForgetResponse, HistoryPage, HistoryResponse, NoteResponse,
-    RetireResponse, StartedResponse, TimeZoneResponse,
+    RetireResponse, StartedResponse, TimeZoneResponse, ClientsResponse, RecordPage, TopResponse,
 }
 
 // The server encodes and hashes an acquire request to recognise a repeat of that request.

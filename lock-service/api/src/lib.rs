@@ -19,6 +19,7 @@
 #![forbid(unsafe_code)]
 
 mod acquire;
+mod clients;
 mod cluster;
 mod consistency;
 mod events;
@@ -37,6 +38,7 @@ mod names;
 mod number;
 mod paths;
 mod problem;
+mod record;
 mod schema;
 mod settings;
 mod text;
@@ -45,6 +47,7 @@ mod trace;
 mod verdict;
 
 pub use acquire::*;
+pub use clients::*;
 pub use cluster::*;
 pub use consistency::*;
 pub use events::*;
@@ -63,6 +66,7 @@ pub use names::*;
 pub use number::*;
 pub use paths::path;
 pub use problem::*;
+pub use record::*;
 pub use settings::*;
 pub use tokens::*;
 pub use trace::*;

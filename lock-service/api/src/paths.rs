@@ -46,6 +46,10 @@ pub mod path {
     pub const END_DELAY: &str = "/v1/locks/end-delay";
     /// `GET`: events of a lock, or of all locks with a prefix, as server-sent events.
     pub const EVENTS: &str = "/v1/events";
+    /// `GET`: the holds and failed waits of a range of time.
+    pub const RECORD: &str = "/v1/record";
+    /// `GET`: the sums of the holds and waits of a range of time, by lock or by owner.
+    pub const TOP: &str = "/v1/record/top";
     /// `GET`: check whether a lock is still held with a fencing token. `POST`: check several fencing tokens.
     pub const FENCE: &str = "/v1/fence";
     /// `GET`: the members of the cluster, and the leader.
@@ -56,6 +60,8 @@ pub mod path {
     pub const NODE: &str = "/v1/cluster/node";
     /// `GET`: the date at the node that receives the request.
     pub const CLOCK: &str = "/v1/cluster/clock";
+    /// `GET`: the clients of all nodes, and their errors.
+    pub const CLIENTS: &str = "/v1/cluster/clients";
     /// `POST`: make a learner a voter.
     pub const PROMOTE: &str = "/v1/cluster/promote";
     /// `POST`: remove a member from the cluster.

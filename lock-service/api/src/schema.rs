@@ -8,9 +8,10 @@ use utoipa::{PartialSchema, ToSchema};
 
 use crate::{
     BlockReason, CancelResult, ClusterId, EndReason, ErrorCode, EventPosition, EventType,
-    FenceVerdict, FencingToken, LeaseId, LeaseSecret, LockMode, LockName, LockValue, MemberRole,
-    MemberSickness, MembershipVersion, Metadata, NodeId, Owner, Position, Principal, RequestId,
-    ResultMessage, RunName, RunState, TimeZoneName, TokenHash, TokenRole,
+    FenceVerdict, FencingToken, GapReason, LeaseId, LeaseSecret, LockMode, LockName, LockValue,
+    MemberRole, MemberSickness, MembershipVersion, Metadata, NodeId, Owner, Position, Principal,
+    RequestId, ResultMessage, RunName, RunState, SpanEnd, SpanKind, StallKind, TimeZoneName,
+    TokenHash, TokenRole,
 };
 
 fn text(description: &str) -> ObjectBuilder {
@@ -61,6 +62,10 @@ open_enums! {
     TokenRole: "What an access token allows. Each role includes the roles that are listed before it.";
     MemberRole: "The role that a member reports for itself.";
     MemberSickness: "Why a reachable member is unhealthy.";
+    SpanKind: "Whether a lease held a lock or waited for it.";
+    SpanEnd: "Why a hold or a wait ended.";
+    StallKind: "How a node was stalled.";
+    GapReason: "Why spans are missing from the record.";
 }
 
 schemas! {

@@ -118,6 +118,11 @@ pub fn token_floor_at(time: Duration) -> FencingToken {
     FencingToken(floor.min(FencingToken::MAX.0 / 2))
 }
 
+/// The inverse of [`token_floor`], in milliseconds since 1970.
+pub fn date_of_floor(floor: FencingToken) -> u64 {
+    u64::try_from((u128::from(floor.0) * 1_000) >> 20).unwrap_or(u64::MAX)
+}
+
 /// Returns how long it takes until this node's clock has caught up with the fencing tokens of `table`.
 pub fn tokens_ahead(table: &LockTable) -> Duration {
     let ahead = table.caught_up_floor().0.saturating_sub(token_floor().0);

@@ -17,7 +17,7 @@
 //! - **Serving:** `connections`, `http`, `auth`, `routes`, `redis`, `service`, `throttle`, `events`.
 //! - **Asking other servers:** `http_client`.
 //! - **The replicated lock table:** `replica`, `cluster_clock`.
-//! - **Observing:** `telemetry`, `status`, and the files of the web page in `console/`.
+//! - **Observing:** `telemetry`, `status`, `record`, and the files of the web page in `console/`.
 
 mod auth;
 mod cluster_clock;
@@ -28,6 +28,7 @@ mod files;
 mod http;
 mod http_client;
 mod offline;
+mod record;
 mod redis;
 mod redis_lease;
 mod replica;

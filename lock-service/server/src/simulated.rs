@@ -15,6 +15,7 @@ use tracing::Dispatch;
 
 use crate::cluster_clock::ClusterClock;
 use crate::connections::client_connections::{Accepted, Listener};
+use crate::connections::clients::{Clients, Visitor};
 use crate::connections::open_connections::Activity;
 use crate::connections::tcp_state::ConnectionState;
 pub use crate::offline::restore::restore;
@@ -51,6 +52,8 @@ pub fn program(
     let mut config = settings.resolve()?;
     // Variables of the environment must not add a collector.
     config.traces = None;
+    // The record uses real threads.
+    config.record_limit = None;
     let peer_address = config.listen_peer;
     let shutdown = host.sigterm.clone().cancelled_owned();
     let http = host.listen(HTTP_PORT);
@@ -90,6 +93,10 @@ impl Ports for SimulatedPorts {
         Ok(Some(Box::new(move || Ok(host.listen(REDIS_PORT)))))
     }
 
+    fn clients(&self) -> Arc<Clients> {
+        Arc::default()
+    }
+
     /// A script ends the process of a node that does not stop.
     fn limit_stop(&self) {}
 
@@ -121,12 +128,17 @@ impl Listener for SocketListener {
         stop: CancellationToken,
         serve: impl Fn(Accepted) -> F + Clone + Send + 'static,
     ) {
-        let mut connections = JoinSet::new();
+        let (mut connections, clients) = (JoinSet::new(), Arc::<Clients>::default());
         while let Some(socket) = stop.run_until_cancelled(self.accept()).await {
             connections.spawn(serve(Accepted {
                 state: Arc::new(socket.state()),
                 stream: Box::new(socket),
-                activity: Arc::new(Activity::new([127, 0, 0, 1].into())),
+                activity: Arc::new(Activity::default()),
+                visitor: Arc::new(Visitor::new(
+                    clients.clone(),
+                    [127, 0, 0, 1].into(),
+                    "simulated",
+                )),
             }));
         }
         drop(self);

@@ -38,6 +38,8 @@ pub struct Throttles {
     pub bodies: Throttle,
     pub renewal_bodies: Throttle,
     pub reads: Throttle,
+    /// Searches of the record. They can wait for the disk, which must not delay `reads`.
+    pub searches: Throttle,
     pub changes: Throttle,
     pub releases: Throttle,
     /// Acquires that are in their queues already. A late repeat lets others overtake its waiter. So these take turns
@@ -49,12 +51,14 @@ pub struct Throttles {
 
 impl Default for Throttles {
     fn default() -> Self {
+        let with_credit = || Throttle {
+            credit: CREDIT_OF_READS,
+            ..Throttle::new(8)
+        };
         Self {
             bodies: Throttle::new(8),
-            reads: Throttle {
-                credit: CREDIT_OF_READS,
-                ..Throttle::new(8)
-            },
+            reads: with_credit(),
+            searches: with_credit(),
             changes: Throttle::new(8),
             releases: Throttle::new(8),
             repeats: Throttle::new(8),

@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::connections::certificate::Certificate;
+use crate::connections::clients::{Clients, Visitor};
 use crate::connections::handshake_queue::HandshakeQueue;
 use crate::connections::open_connections::{Activity, Connections, FIRST_REQUEST_TIMEOUT};
 use crate::connections::plain_request::answer_without_tls;
@@ -53,6 +54,7 @@ pub struct Accepted {
     pub stream: Box<dyn Stream>,
     pub activity: Arc<Activity>,
     pub state: Arc<dyn ConnectionState>,
+    pub visitor: Arc<Visitor>,
 }
 
 /// Accepts the connections of clients: from a TCP port, or in the simulation.
@@ -72,6 +74,9 @@ pub struct ClientListener {
     /// Connections are closed if they are without a request for this long.
     pub idle_timeout: Option<Duration>,
     pub open_connections: Gauge,
+    pub clients: Arc<Clients>,
+    /// "http" or "redis".
+    pub protocol: &'static str,
 }
 
 /// Counts a connection until it is dropped, which also happens if the connection's task is aborted.
@@ -174,7 +179,8 @@ impl Listener for ClientListener {
                 log("closed client connections to make room", &why);
             }
             // Do the TLS handshake and serve the connection in a separate task.
-            let activity = Arc::new(Activity::new(source));
+            let activity = Arc::new(Activity::default());
+            let visitor = Arc::new(Visitor::new(self.clients.clone(), source, self.protocol));
             let (certificate, handshakes) = (self.certificate.clone(), handshakes.clone());
             let (serve, active) = (serve.clone(), activity.clone());
             let counted = Counted::new(&self.open_connections);
@@ -182,11 +188,12 @@ impl Listener for ClientListener {
                 let _counted = counted;
                 let served = async move {
                     let state = Arc::new(TcpState::of(&stream)?);
-                    let stream = open(stream, &state, certificate, &handshakes).await?;
+                    let stream = open(stream, &state, certificate, &handshakes, &visitor).await?;
                     let accepted = Accepted {
                         stream,
                         activity: active,
                         state,
+                        visitor,
                     };
                     serve(accepted).await
                 };
@@ -213,6 +220,7 @@ async fn open(
     state: &TcpState,
     certificate: Option<Arc<Certificate>>,
     handshakes: &HandshakeQueue,
+    visitor: &Visitor,
 ) -> io::Result<Box<dyn Stream>> {
     set_options(&stream)?;
     let with_timeout = |stream| {
@@ -225,7 +233,9 @@ async fn open(
     };
     let handshake = async {
         if answer_without_tls(&mut stream, certificate.address()).await? {
-            return Err(io::Error::other("the client does not use TLS"));
+            let error = io::Error::other("the client does not use TLS");
+            visitor.record_failed_handshake(&error);
+            return Err(error);
         }
         tokio::select! {
             () = handshakes.wait_for_turn() => {}
@@ -235,7 +245,8 @@ async fn open(
         if !state.is_open() {
             return Err(io::Error::other("the client left before the handshake"));
         }
-        certificate.acceptor().accept(with_timeout(stream)).await
+        let accepted = certificate.acceptor().accept(with_timeout(stream)).await;
+        accepted.inspect_err(|error| visitor.record_failed_handshake(error))
     };
     Ok(Box::new(timeout(HANDSHAKE_TIMEOUT, handshake).await??))
 }
@@ -272,6 +283,8 @@ mod tests {
             max_connections: 4 * ACCEPTS_PER_TURN,
             idle_timeout: None,
             open_connections: Gauge::noop(),
+            clients: Arc::default(),
+            protocol: "http",
         };
         let serve = |mut it: Accepted| async move { it.stream.write_u8(7).await };
         tokio::spawn(listener.run(CancellationToken::new(), serve));
@@ -297,7 +310,8 @@ mod tests {
         stream.readable().await.unwrap();
 
         let (state, no_turns) = (TcpState::of(&stream).unwrap(), HandshakeQueue::default());
-        let mut opened = Box::pin(open(stream, &state, Some(certificate), &no_turns));
+        let visitor = Visitor::new(Arc::default(), [127, 0, 0, 1].into(), "http");
+        let mut opened = Box::pin(open(stream, &state, Some(certificate), &no_turns, &visitor));
         assert!(futures::poll!(&mut opened).is_pending());
         SockRef::from(&client)
             .set_linger(Some(Duration::ZERO))

@@ -2,9 +2,9 @@
 
 pub mod certificate;
 pub mod client_connections;
+pub mod clients;
 mod handshake_queue;
 pub mod open_connections;
 pub mod plain_request;
 pub mod presence;
-pub mod refused_callers;
 pub mod tcp_state;

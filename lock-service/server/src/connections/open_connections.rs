@@ -6,7 +6,6 @@
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -117,8 +116,6 @@ pub struct Activity {
     opened: Instant,
     /// A hash of the user's name; 0 while nobody has authenticated.
     user: AtomicU64,
-    /// The client's address.
-    pub source: IpAddr,
 }
 
 /// What a connection does, and since when.
@@ -133,16 +130,17 @@ enum State {
     Closed,
 }
 
-impl Activity {
-    pub fn new(source: IpAddr) -> Self {
+impl Default for Activity {
+    fn default() -> Self {
         Self {
             state: Mutex::new(State::New),
             opened: Instant::now(),
             user: AtomicU64::new(0),
-            source,
         }
     }
+}
 
+impl Activity {
     fn closable(&self, now: Instant, is_flooded: bool) -> Option<Closable> {
         let age = now - self.opened;
         match *self.state.lock() {
@@ -223,7 +221,7 @@ mod tests {
     }
 
     fn add(connections: &mut Connections, opened: Instant, state: State) -> Id {
-        let mut activity = Activity::new([127, 0, 0, 1].into());
+        let mut activity = Activity::default();
         (activity.opened, activity.state) = (opened, Mutex::new(state));
         let task = connections.tasks.spawn(std::future::pending());
         let id = task.id();

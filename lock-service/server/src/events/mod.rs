@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use axum::body::Bytes;
 use lock_api::{DatedEvent, EventPosition, ResponseBody};
-use lock_model::{Event, LockName, LockTable, Position};
+use lock_model::{Event, EventKind, LockName, LockTable, Position};
 use parking_lot::Mutex;
 use raft_core::Node;
 use tokio::sync::Notify;
@@ -26,7 +26,7 @@ use tokio::time::{sleep, timeout};
 use self::turns::Turns;
 pub use self::watch::{Update, Watch};
 use crate::http::bodies;
-use crate::replica::event_dates::EventDates;
+use crate::replica::event_notes::EventNotes;
 use crate::replica::machine::LockMachine;
 
 /// The maximum number of events that are read while the mutex of the lock table is held.
@@ -78,11 +78,14 @@ struct Encoded {
 }
 
 impl Encoded {
-    fn new(event: &Event, cluster_id: &str, dates: &EventDates) -> Self {
-        let body = DatedEvent {
+    fn new(event: &Event, cluster_id: &str, notes: &EventNotes) -> Self {
+        let mut body = DatedEvent {
             event: bodies::event(event),
-            unix_ms: dates.of(event.position.index),
+            unix_ms: notes.date_of(event.position.index),
         };
+        if let EventKind::Expired { .. } | EventKind::Forced { .. } = event.kind {
+            body.event.owner = notes.loser_at(event.position);
+        }
         let id = EventPosition {
             position: event.position,
             cluster_id: Some(cluster_id.to_owned()),
@@ -167,9 +170,9 @@ impl Topics {
         self.by_lock.is_empty() && self.by_prefix.is_empty()
     }
 
-    fn add(&mut self, event: &Event, cluster_id: &str, dates: &EventDates) {
+    fn add(&mut self, event: &Event, cluster_id: &str, notes: &EventNotes) {
         // Most events are watched by nobody.
-        let encoded = LazyCell::new(|| Encoded::new(event, cluster_id, dates));
+        let encoded = LazyCell::new(|| Encoded::new(event, cluster_id, notes));
         let name = event.kind.lock().as_str();
         if let Some(topic) = self.by_lock.get_mut(name) {
             topic.add(&encoded, &mut self.due);
@@ -200,18 +203,18 @@ pub struct EventBroadcaster {
     /// Notified when the first watch begins. While there are no watches, new events do not wake the task.
     first_watch: Arc<Notify>,
     cluster_id: Arc<str>,
-    dates: EventDates,
+    notes: EventNotes,
 }
 
 impl EventBroadcaster {
     /// `new_events` is notified when the lock table has new events.
-    pub fn new(new_events: Arc<Notify>, dates: EventDates, cluster_id: &str) -> Self {
+    pub fn new(new_events: Arc<Notify>, notes: EventNotes, cluster_id: &str) -> Self {
         Self {
             topics: Arc::default(),
             changed: new_events,
             first_watch: Arc::default(),
             cluster_id: cluster_id.into(),
-            dates,
+            notes,
         }
     }
 
@@ -278,7 +281,7 @@ impl EventBroadcaster {
         topics.added = up_to;
         match &events {
             Some(events) => {
-                let add = |event| topics.add(event, &self.cluster_id, &self.dates);
+                let add = |event| topics.add(event, &self.cluster_id, &self.notes);
                 events.iter().for_each(add);
             }
             None => topics.drop_all_events(up_to),

@@ -17,7 +17,7 @@ impl Node {
     fn new(events_max: u64) -> Self {
         let mut node = Self {
             table: Arc::default(),
-            broadcaster: EventBroadcaster::new(Arc::default(), EventDates::default(), CLUSTER),
+            broadcaster: EventBroadcaster::new(Arc::default(), EventNotes::default(), CLUSTER),
         };
         let settings = Settings {
             events_max,

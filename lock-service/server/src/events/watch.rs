@@ -184,8 +184,8 @@ impl Watch {
                 break;
             }
             if self.filter.matches(event.kind.lock()) {
-                let (cluster_id, dates) = (&self.broadcaster.cluster_id, &self.broadcaster.dates);
-                text.extend_from_slice(&Encoded::new(event, cluster_id, dates).text);
+                let (cluster_id, notes) = (&self.broadcaster.cluster_id, &self.broadcaster.notes);
+                text.extend_from_slice(&Encoded::new(event, cluster_id, notes).text);
             }
             self.seen = event.position;
         }

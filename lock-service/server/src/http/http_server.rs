@@ -11,10 +11,10 @@ use axum::Router;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::response::IntoResponse;
 use futures::{TryStreamExt, stream};
+use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use lock_api::ErrorCode;
 use parking_lot::Mutex;
@@ -25,8 +25,8 @@ use tower::ServiceExt;
 
 use crate::connections::client_connections::{Accepted, Listener};
 use crate::connections::presence::Presence;
-use crate::connections::refused_callers::RefusedCallers;
 use crate::http::problem::unavailable;
+use crate::telemetry::metrics::AnsweredProblem;
 
 /// The buffer size of a connection. It limits the request head, and the response data that waits for a slow reader. It
 /// is small, because thousands of clients may read events slowly or never finish their request head. The API needs 4
@@ -40,11 +40,10 @@ const MAX_UNSENT_BYTES: usize = 128 << 20;
 /// Serves until `stop` is cancelled, then finishes the requests in progress.
 pub async fn run(listener: impl Listener, router: Router, stop: CancellationToken) {
     let unsent = Arc::new(Unsent::default());
-    let refused = Arc::new(RefusedCallers::default());
     let stopping = stop.clone();
     let serve = move |accepted: Accepted| {
         let (unsent, router) = (unsent.clone(), router.clone());
-        serve(accepted, unsent, refused.clone(), router, stopping.clone())
+        serve(accepted, unsent, router, stopping.clone())
     };
     listener.run(stop, serve).await;
 }
@@ -54,9 +53,9 @@ async fn serve(
         stream,
         activity,
         state,
+        visitor,
     }: Accepted,
     unsent: Arc<Unsent>,
-    refused: Arc<RefusedCallers>,
     router: Router,
     stop: CancellationToken,
 ) -> io::Result<()> {
@@ -70,9 +69,10 @@ async fn serve(
             request.extensions_mut().insert(activity.clone());
         }
         request.extensions_mut().insert(client.clone());
+        request.extensions_mut().insert(visitor.clone());
         let Ok(mut response) = router.clone().oneshot(request).await;
-        if response.status() == StatusCode::UNAUTHORIZED {
-            refused.log(activity.source, "http");
+        if let Some(AnsweredProblem(problem)) = response.extensions().get() {
+            visitor.record_error(&problem.code, &problem.detail);
         }
         let size = HttpBody::size_hint(response.body());
         // hyper takes a small body at once, so it is not split.
@@ -201,6 +201,8 @@ mod tests {
             max_connections: MAX_CONNECTIONS,
             idle_timeout,
             open_connections: metrics::Gauge::noop(),
+            clients: Arc::default(),
+            protocol: "http",
         };
         tokio::spawn(run(listener, router, CancellationToken::new()));
         (address, barrier)

@@ -13,7 +13,7 @@ use raft_core::{ProposeError, ReadError};
 
 use crate::http::bodies::lease_end;
 use crate::http::json::{Json, set_position};
-use crate::telemetry::metrics::AnsweredCode;
+use crate::telemetry::metrics::AnsweredProblem;
 use crate::throttle::NoTurn;
 
 #[derive(Debug, From)]
@@ -404,8 +404,6 @@ impl IntoResponse for Failure {
         let status =
             StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let mut response = (status, Json::new(&*problem)).into_response();
-        let code = AnsweredCode(problem.code.clone().into());
-        response.extensions_mut().insert(code);
         let headers = response.headers_mut();
         headers.insert(
             header::CONTENT_TYPE,
@@ -423,6 +421,9 @@ impl IntoResponse for Failure {
         if let Some(position) = problem.position {
             set_position(&mut response, position);
         }
+        response
+            .extensions_mut()
+            .insert(AnsweredProblem(problem.into()));
         response
     }
 }

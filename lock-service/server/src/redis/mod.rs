@@ -46,7 +46,6 @@ use self::unanswered::UnansweredLeases;
 use crate::auth::Auth;
 use crate::connections::client_connections::{Accepted, Listener, Stream};
 use crate::connections::presence::Presence;
-use crate::connections::refused_callers::RefusedCallers;
 use crate::service::Service;
 
 /// A command must arrive completely within this time. There is no such limit for the pause between commands.
@@ -78,7 +77,6 @@ pub async fn run(
         unanswered: UnansweredLeases::default(),
         ttl_policy,
         password_ignored: Once::new(),
-        refused: RefusedCallers::default(),
         next_session_id: AtomicI64::new(1),
     });
     let serve = |listener, close| serve_connections(listener, shared.clone(), close);
@@ -91,10 +89,16 @@ async fn serve_connections(listener: impl Listener, shared: Arc<Shared>, stop: C
                           stream,
                           activity,
                           state,
+                          visitor,
                       }| {
         let connection = Connection {
             stream: BufWriter::with_capacity(BUFFER_BYTES, stream),
-            session: Session::new(shared.clone(), activity, Arc::new(Presence::new(state))),
+            session: Session::new(
+                shared.clone(),
+                activity,
+                Arc::new(Presence::new(state)),
+                visitor,
+            ),
             stop: stopping.clone(),
         };
         connection.serve()

@@ -3,6 +3,7 @@
 mod admission;
 mod connection;
 mod execution;
+mod statistics;
 
 use std::fmt::Display;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -12,6 +13,7 @@ use std::time::{Duration, Instant};
 use lock_api::Outcome;
 use tokio::time::sleep;
 
+use self::statistics::Library;
 use super::command_error::CommandError;
 use super::database::Database;
 use super::own_holds::OwnHolds;
@@ -21,9 +23,9 @@ use super::subscriptions::Subscriptions;
 use super::transaction::{Request, Transaction};
 use super::unanswered::UnansweredLeases;
 use crate::auth::{Auth, Caller, Role};
+use crate::connections::clients::Visitor;
 use crate::connections::open_connections::Activity;
 use crate::connections::presence::Presence;
-use crate::connections::refused_callers::RefusedCallers;
 use crate::http::problem::Failure;
 use crate::service::Service;
 use crate::telemetry::metrics::measure_redis;
@@ -51,7 +53,6 @@ pub struct Shared {
     pub ttl_policy: TtlPolicy,
     /// Logs only once that a client has sent a password to a node without access tokens.
     pub password_ignored: Once,
-    pub refused: RefusedCallers,
     pub next_session_id: AtomicI64,
 }
 
@@ -69,13 +70,20 @@ pub struct Session {
     transaction: Transaction,
     subscriptions: Subscriptions,
     client: Arc<Presence>,
+    visitor: Arc<Visitor>,
+    library: Library,
     own_holds: OwnHolds,
     /// Whether the connection ends after the reply.
     pub has_quit: bool,
 }
 
 impl Session {
-    pub fn new(shared: Arc<Shared>, activity: Arc<Activity>, client: Arc<Presence>) -> Self {
+    pub fn new(
+        shared: Arc<Shared>,
+        activity: Arc<Activity>,
+        client: Arc<Presence>,
+        visitor: Arc<Visitor>,
+    ) -> Self {
         Self {
             id: shared.next_session_id.fetch_add(1, Ordering::Relaxed),
             shared,
@@ -88,6 +96,8 @@ impl Session {
             transaction: Transaction::default(),
             subscriptions: Subscriptions::default(),
             client,
+            visitor,
+            library: Library::default(),
             own_holds: OwnHolds::default(),
             has_quit: false,
         }
@@ -155,6 +165,7 @@ impl Session {
         };
         let reply = answer.unwrap_or_else(|error| error);
         self.client.record_reply();
+        self.count(&name, &reply);
         measure_redis(&name, began, matches!(reply, Reply::Error(_)));
         reply
     }
@@ -169,7 +180,8 @@ impl Session {
                 *self = Self {
                     id: self.id,
                     own_holds: std::mem::take(&mut self.own_holds),
-                    ..Self::new(shared, activity, self.client.clone())
+                    library: std::mem::take(&mut self.library),
+                    ..Self::new(shared, activity, self.client.clone(), self.visitor.clone())
                 };
                 Ok(Reply::Status("RESET".to_owned()))
             }

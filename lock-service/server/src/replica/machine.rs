@@ -5,14 +5,15 @@ use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::time::{Duration, Instant};
 
 use lock_model::{
-    Command, ComparedLock, Entry, EntryOutcome, LockChange, LockTable, Operation, Refusal,
-    Response, Timestamp,
+    Command, ComparedLock, EndedSpan, Entry, EntryOutcome, LockChange, LockTable, Operation,
+    Position, Principal, Refusal, Response, Span, SpanEnd, Timestamp,
 };
 use raft_core::{EntryContext, MachineError, Priority, SnapshotWriter, StateMachine};
 
-use crate::cluster_clock::{token_floor, unix_ms};
+use crate::cluster_clock::{date_of_floor, token_floor, unix_ms};
 use crate::replica::node_context::NodeContext;
 use crate::replica::reconcile::{AtNode, Due, reconcile};
+use crate::replica::span_inbox::AppliedEntry;
 use crate::replica::watched_locks::WatchedLocks;
 use crate::telemetry::metrics::EventCounters;
 
@@ -28,6 +29,8 @@ pub struct LockMachine {
     counters: EventCounters,
     /// Whether the table comes from a snapshot, and no entry was applied to it yet.
     is_restored: bool,
+    /// The spans that the current command has ended. A field, so that its memory is reused.
+    ended: Vec<EndedSpan>,
 }
 
 impl LockMachine {
@@ -37,6 +40,7 @@ impl LockMachine {
             context,
             counters: EventCounters::new(),
             is_restored: false,
+            ended: Vec::new(),
         }
     }
 
@@ -48,6 +52,52 @@ impl LockMachine {
     fn throttle_after(&self, command: &Command, took: Duration) {
         if took >= SLOW_COMMAND {
             self.context.throttles.of(&command.operation).add_work(took);
+        }
+    }
+
+    /// Logs the expiries of the last command, and passes its spans to the record. `before` is the position before it.
+    fn report_spans(&mut self, command: &Command, before: Position) {
+        let is_replayed = !self.context.caught_up.is_cancelled();
+        let is_loss = |it: &&EndedSpan| it.end.is_loss() && it.span.hold.is_some();
+        for loss in self.ended.iter().filter(is_loss) {
+            let owner = loss.span.owner.clone();
+            self.context.event_notes.add_loser(loss.position, owner);
+            if loss.end == SpanEnd::Expired && !is_replayed {
+                self.log_expiry(&loss.span);
+            }
+        }
+        if let Some(inbox) = &self.context.span_inbox {
+            let applied = AppliedEntry {
+                before,
+                after: self.table.last_position(),
+                clock: self.table.clock(),
+                applied_unix_ms: unix_ms(),
+                is_replayed,
+                leaders_unix_ms: match command.operation {
+                    Operation::AdvanceFencingCounter { floor } => Some(date_of_floor(floor)),
+                    _ => None,
+                },
+            };
+            inbox.add(applied, &mut self.ended);
+        }
+        self.ended.clear();
+    }
+
+    fn log_expiry(&self, span: &Span) {
+        let limit = &self.context.logged_expiries;
+        if let Some(skipped) = limit.admit(span.lock.clone(), Instant::now()) {
+            tracing::info!(
+                lock = span.lock.as_str(),
+                owner = span.owner.as_str(),
+                access_token = span.principal.as_ref().map(Principal::as_str),
+                fencing_token = span.hold.map(|hold| hold.token.0),
+                ttl_ms = span
+                    .hold
+                    .and_then(|hold| hold.renewal)
+                    .map(|(ttl_ms, _)| ttl_ms),
+                skipped,
+                "a lock has expired, because its lease was not renewed"
+            );
         }
     }
 }
@@ -73,8 +123,8 @@ impl StateMachine for LockMachine {
             index: entry.index,
             now: Timestamp(entry.stamp),
         };
-        let began = Instant::now();
-        let outcome = self.table.apply(at, &command);
+        let (began, before) = (Instant::now(), self.table.last_position());
+        let outcome = self.table.apply_and_report(at, &command, &mut self.ended);
         self.throttle_after(&command, began.elapsed());
         if let Response::Refused(refusal @ Refusal::EntryOutOfOrder { .. }) = &outcome.response {
             return Err(MachineError(refusal.to_string()));
@@ -89,6 +139,7 @@ impl StateMachine for LockMachine {
                 MachineError(format!("cannot record an applied entry: {error}"))
             })?;
         }
+        self.report_spans(&command, before);
         self.context.clock.record_applied(self.table.clock());
         self.context
             .deadline_timer
@@ -120,7 +171,7 @@ impl StateMachine for LockMachine {
             self.context.new_events.notify_one();
             // A node that starts applies old entries. In the counters, they would look like a burst of new events.
             if self.context.caught_up.is_cancelled() {
-                self.context.event_dates.add(entry.index, unix_ms());
+                self.context.event_notes.add_date(entry.index, unix_ms());
                 for event in &outcome.events {
                     self.counters.count(&event.kind);
                 }
@@ -202,6 +253,7 @@ impl StateMachine for LockMachine {
             context: self.context.clone(),
             counters: self.counters.clone(),
             is_restored: true,
+            ended: Vec::new(),
         })
     }
 }

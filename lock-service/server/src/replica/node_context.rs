@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use lock_model::Timestamp;
+use lock_model::{LockName, Timestamp};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -10,10 +10,12 @@ use tokio_util::sync::CancellationToken;
 use crate::auth::Auth;
 use crate::cluster_clock::AppliedClock;
 use crate::replica::applied_record::AppliedRecord;
-use crate::replica::event_dates::EventDates;
+use crate::replica::event_notes::EventNotes;
+use crate::replica::span_inbox::SpanInbox;
 use crate::replica::waiters::Waiters;
 use crate::replica::watched_locks::WatchedLocks;
 use crate::settings::config::PROTECT_PEERS;
+use crate::telemetry::log_limit::LogLimit;
 use crate::throttle::Throttles;
 
 #[derive(Clone, Debug, Default)]
@@ -28,7 +30,10 @@ pub struct NodeContext {
     pub throttles: Arc<Throttles>,
     /// Notified when the table has new events.
     pub new_events: Arc<Notify>,
-    pub event_dates: EventDates,
+    pub event_notes: EventNotes,
+    /// `None` if the node keeps no record of the past.
+    pub span_inbox: Option<SpanInbox>,
+    pub logged_expiries: Arc<LogLimit<LockName>>,
     /// Cancelled when the node has applied all that was committed before it started.
     pub caught_up: CancellationToken,
     /// Whether to check the model's invariants after every entry, and to stop if one is broken. Slow, only for tests.

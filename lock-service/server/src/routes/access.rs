@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::{FromRequestParts, Request};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, Method, header};
+use axum::http::{HeaderMap, HeaderValue, Method, header};
 use axum::middleware::Next;
 use axum::response::Response;
 use lock_api::{ErrorCode, LeaseSecret, decode_request, path};
@@ -13,6 +13,7 @@ use serde::Deserialize;
 
 use super::{App, Shared};
 use crate::auth::{Caller, Rejection, Role};
+use crate::connections::clients::Visitor;
 use crate::connections::open_connections::Activity;
 use crate::http::problem::{Failure, refused};
 use crate::service::invalid_token;
@@ -160,7 +161,14 @@ impl FromRequestParts<App> for Caller {
         if let Some(admitted) = parts.extensions.get::<Self>() {
             return Ok(admitted.clone());
         }
-        let caller = app.caller(bearer_token(&parts.headers)).await?;
+        let caller = app.caller(bearer_token(&parts.headers)).await;
+        if let Some(visitor) = parts.extensions.get::<Arc<Visitor>>() {
+            let owner = caller.as_ref().ok().and_then(Caller::owner);
+            let library = parts.headers.get(header::USER_AGENT);
+            let library = library.map(HeaderValue::as_bytes).unwrap_or_default();
+            visitor.count_request(owner.map(|owner| &owner.name), library);
+        }
+        let caller = caller?;
         if parts.method != Method::POST || !CONTINUING_ROUTES.contains(&parts.uri.path()) {
             app.check_not_expired(&caller)?;
         }

@@ -84,6 +84,7 @@ pub(super) async fn acquire_for(
                 .unwrap_or(failure)
         })
         .map_err(|failure| add_obstacle(failure, service, &targets, &caller))
+        .map_err(|failure| add_other_user(failure, service))
         .map_err(|failure| add_choices(failure, choices))
         .map_err(|failure| add_wait_limit(failure, service, wait_ms))
 }
@@ -114,6 +115,28 @@ fn add_obstacle(
             ),
         };
         return blocked(*problem, obstacle).into();
+    }
+    Failure(problem)
+}
+
+/// Names a holder or waiter that uses the lock in another mode than the request.
+fn add_other_user(Failure(mut problem): Failure, service: &Service) -> Failure {
+    if problem.code == ErrorCode::ModeMismatch
+        && let Some(name) = &problem.lock
+        && let Some(lock) = service.read(|table| table.lock(name, 1))
+    {
+        let holder = lock
+            .holders
+            .first()
+            .map(|it| ("holder", &it.owner, it.lease));
+        let waiter = lock.queue.first().map(|it| ("waiter", &it.owner, it.lease));
+        if let Some((role, owner, lease)) = holder.or(waiter) {
+            problem.detail += &match owner.named() {
+                Some(owner) => format!(". One {role} is {owner} (lease {lease})"),
+                None => format!(". One {role} is lease {lease}"),
+            };
+            (problem.holder_owner, problem.holder_lease_id) = (owner.named(), Some(lease));
+        }
     }
     Failure(problem)
 }

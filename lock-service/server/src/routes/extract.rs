@@ -12,8 +12,8 @@ use futures::StreamExt;
 use lock_api::{
     DEFAULT_REQUEST_TIMEOUT_MS, ErrorCode, EventPosition, EventsQuery, FenceQuery, HistoriesQuery,
     HistoryQuery, InvalidRequest, JSON_CONTENT_TYPE, LeaseQuery, LeaseSecret, LeasesQuery,
-    LocksQuery, MAX_BODY_BYTES, MAX_REQUEST_TIMEOUT_MS, MIN_POSITION_HEADER, RequestBody,
-    TIMEOUT_HEADER, path,
+    LocksQuery, MAX_BODY_BYTES, MAX_REQUEST_TIMEOUT_MS, MIN_POSITION_HEADER, RecordQuery,
+    RequestBody, TIMEOUT_HEADER, TopQuery, path,
 };
 use lock_model::{Command, LockTable, Operation, Position, Response};
 use percent_encoding::percent_decode_str;
@@ -210,6 +210,8 @@ impl UrlQuery for JobMetricsQuery {}
 impl UrlQuery for LeaseQuery {}
 impl UrlQuery for LeasesQuery {}
 impl UrlQuery for LocksQuery {}
+impl UrlQuery for RecordQuery {}
+impl UrlQuery for TopQuery {}
 
 fn read_query<T: UrlQuery>(uri: &Uri) -> Result<T, Failure> {
     for pair in uri.query().unwrap_or_default().split('&') {

@@ -11,7 +11,7 @@ use crate::auth::{Caller, Role};
 use crate::http::problem::Failure;
 use crate::status::facts::token_expiries_ms;
 use crate::telemetry::metrics::{
-    render_verdict, set_memory_gauges, set_request_gauges, set_table_gauges,
+    render_verdict, set_memory_gauges, set_request_gauges, set_table_gauges, without_access_tokens,
 };
 
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -48,5 +48,9 @@ pub async fn metrics(State(app): State<App>, caller: Caller) -> Result<impl Into
         (header::CONTENT_TYPE, CONTENT_TYPE),
         (header::CONNECTION, "close"),
     ];
-    Ok((headers, app.exposition.render() + &of_verdict))
+    let mut text = app.exposition.render();
+    if !caller.may(Role::Read, "") {
+        text = without_access_tokens(&text);
+    }
+    Ok((headers, text + &of_verdict))
 }

@@ -10,6 +10,7 @@ mod acquire;
 mod api;
 mod audit;
 mod backup;
+mod clients;
 mod cluster;
 mod comparison;
 mod console;
@@ -26,6 +27,7 @@ mod locks;
 mod membership;
 mod metrics;
 mod openapi;
+mod record;
 mod schema;
 mod settings;
 #[cfg(test)]
@@ -50,8 +52,10 @@ pub use self::host::OwnHosts;
 use self::openapi::{fence_check, file, public, public_file, read};
 use self::schema::{Document, JobMetricsQuery, LastEventId, Locks, PathOfLease};
 use crate::auth::{Auth, Caller};
+use crate::connections::clients::Clients;
 use crate::http::json::Json;
 use crate::http::problem::{Failure, unavailable};
+use crate::record::Record;
 use crate::service::Service;
 use crate::status::last_hour::LastHour;
 use crate::status::node_details::NodeDetails;
@@ -68,6 +72,9 @@ pub struct Shared {
     /// Measurements of this node from the last hour, for the console.
     pub last_hour: LastHour,
     pub verdicts: Arc<Verdicts>,
+    pub clients: Arc<Clients>,
+    /// Set before `service`, if this node keeps a record.
+    pub record: OnceLock<Arc<Record>>,
     /// `None` if requests may have any `Host`.
     pub own_hosts: Option<OwnHosts>,
     exposition: Exposition,
@@ -82,6 +89,8 @@ impl Shared {
         Self {
             service: OnceLock::new(),
             verdicts: Arc::new(Verdicts::new(auth.clone(), details.clone())),
+            clients: Arc::default(),
+            record: OnceLock::new(),
             own_hosts: None,
             exposition,
             oldest_lock: OldestLock::default(),
@@ -172,6 +181,7 @@ fn administrators_api() -> Api {
         .post(path::TRANSFER, membership::transfer)
         .post(path::SNAPSHOT, membership::snapshot)
         .post(path::COMPARE, comparison::compare)
+        .get(path::CLIENTS, clients::clients, read::<ClientsResponse>())
         .get(path::SETTINGS, settings::settings, settings)
         .post(path::SETTINGS, settings::change_settings)
         .get(path::QUOTA, settings::quota, read::<QuotaResponse>())
@@ -208,6 +218,8 @@ fn authenticated_api() -> Api {
     let metrics = file::<String>("text/plain", metrics);
     let leases = read::<LeasePage>().with::<LeasesQuery>();
     let locks = read::<Locks>().with::<LocksQuery>();
+    let record = read::<RecordPage>().with::<RecordQuery>();
+    let top = read::<TopResponse>().with::<TopQuery>();
     let fence = fence_check().with::<FenceQuery>();
     let history = read::<HistoryResponse>().with::<HistoryQuery>();
     let histories = read::<HistoryPage>().with::<HistoriesQuery>();
@@ -234,6 +246,8 @@ fn authenticated_api() -> Api {
         .get(path::FENCE, fence::fence, fence)
         .post(path::FENCE, fence::fence_batch)
         .get(path::EVENTS, events::events, events)
+        .get(path::RECORD, record::record, record)
+        .get(path::TOP, record::top, top)
         .get(path::CLUSTER, cluster::cluster, read::<ClusterResponse>())
         .get(path::HEALTH, cluster::health, read::<ClusterResponse>())
         .get(path::NODE, cluster::node, read::<NodeResponse>())

@@ -24,6 +24,7 @@ use crate::connections::presence::Presence;
 use crate::http::bodies;
 use crate::http::problem::{Failure, refused, unavailable};
 use crate::replica::waiters::WaitOutcome;
+use crate::telemetry::metrics::measure_acquire;
 
 /// How often the leases of waiting requests are renewed.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(WAIT_WITHOUT_CLIENT_MS / 3);
@@ -110,6 +111,7 @@ impl Service {
         if can_move && !self.node.has_leader() {
             asker.propose_timeout = asker.propose_timeout.min(PROPOSE_TIMEOUT_WITHOUT_LEADER);
         }
+        let (began, mut in_queue) = (Instant::now(), None);
         let answer = tokio::select! {
             biased;
             denial = denial, if can_wait => {
@@ -118,11 +120,12 @@ impl Service {
                 }
                 return Err(denial.failure);
             }
-            answer = self.propose_and_wait(&mut delivery, &acquire, &asker) => answer,
+            answer = self.propose_and_wait(&mut delivery, &acquire, &asker, &mut in_queue) => answer,
             // The proposal has no outcome yet. The leader may have granted it, and then the lock would lie idle until
             // `propose_timeout`. The delivery ends as if its client had disconnected.
             _ = leader_losses.changed(), if can_move => Err(must_wait_elsewhere()),
         };
+        measure_acquire(asker.principal.as_ref(), began.elapsed(), in_queue);
         let failure = match answer {
             Ok(Answer::Granted(granted, position)) => {
                 delivery.finish();
@@ -156,11 +159,13 @@ impl Service {
         Err(ids.add_to(failure))
     }
 
+    /// Adds the time in the queue to `in_queue`.
     async fn propose_and_wait(
         &self,
         delivery: &mut OpenDelivery,
         acquire: &Acquire,
         asker: &Asker<'_>,
+        in_queue: &mut Option<Duration>,
     ) -> Result<Answer, Failure> {
         let can_wait = acquire.wait_ms > 0;
         let mut was_queued = false;
@@ -202,7 +207,14 @@ impl Service {
                     () = sleep_until(asker.wait_until.into()) => Err(Answer::StillWaiting(queued_position)),
                 }
             };
-            match decision.instrument(info_span!("wait for lock")).await {
+            let queued_at = Instant::now();
+            // Counts also if this future is dropped.
+            let counted = scopeguard::guard((), |()| {
+                *in_queue.get_or_insert_default() += queued_at.elapsed()
+            });
+            let decision = decision.instrument(info_span!("wait for lock")).await;
+            drop(counted);
+            match decision {
                 Err(undecided) => return Ok(undecided),
                 Ok(WaitOutcome::Granted { granted, position }) => {
                     return Ok(Answer::Granted(granted, position));

@@ -288,7 +288,7 @@ pub mod tests {
         node.propose(&bootstrap.into(), Instant::now() + PATIENCE)
             .await
             .unwrap();
-        let events = EventBroadcaster::new(context.new_events, context.event_dates, "");
+        let events = EventBroadcaster::new(context.new_events, context.event_notes, "");
         let (node, stopping) = (Arc::new(node), CancellationToken::new());
         let (waiters, no_limit) = (context.waiters, MemoryLimit::new(0));
         Arc::new(Service::new(

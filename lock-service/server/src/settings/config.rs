@@ -21,6 +21,8 @@ use crate::telemetry::traces::{TraceConfig, TraceFlags, parse_collector};
 const DEFAULT_DATA_DIR: &str = "./palisade-data";
 /// An idle node needs about this much.
 const MIN_MEMORY_BYTES: u64 = 64 << 20;
+const MIN_RECORD_BYTES: u64 = 1 << 20;
+const DEFAULT_RECORD_BYTES: u64 = 1 << 30;
 pub(crate) const PROTECT_PEERS: &str = "Set --peer-cert, --peer-key and --peer-ca on all nodes, or --insecure if you \
     trust every process that can reach their peer ports";
 /// The last heading of the help.
@@ -187,6 +189,11 @@ pub struct ServeArgs {
     #[arg(long, env = "PALISADE_MEMORY_LIMIT", value_name = "BYTES", value_parser = values::whole_number::<u64>)]
     pub memory_limit: Option<u64>,
 
+    /// Disk space for the record of past holds and waits, in bytes. The record takes less if the disk is nearly full
+    /// [default: 1073741824, which holds a day at 100 grants a second]
+    #[arg(long, env = "PALISADE_RECORD_LIMIT", value_name = "BYTES", value_parser = values::whole_number::<u64>)]
+    pub record_limit: Option<u64>,
+
     /// Log level, with optional levels for modules, such as `info,raft_core=debug`. It adds to the default, and
     /// audit records are always logged. SIGHUP applies a change in the TOML file [default: info,openraft=off]
     #[arg(long, env = "PALISADE_LOG", value_name = "FILTER")]
@@ -270,6 +277,8 @@ pub struct ServeConfig {
     pub redis_limit_ttl: bool,
     /// In bytes, or 0 for no limit. With `None`, the node asks its machine.
     pub memory_limit: Option<u64>,
+    /// In bytes. `None` in the simulation, where a node keeps no record.
+    pub record_limit: Option<u64>,
     /// Certificate and key for clients; `None` for plain HTTP.
     pub http_certificate: Option<(PathBuf, PathBuf)>,
     pub auth_file: Option<PathBuf>,
@@ -493,6 +502,11 @@ impl ServeArgs {
                 "--memory-limit {bytes} is too small: it is in bytes, and must be 0 or at least {MIN_MEMORY_BYTES}"
             );
         }
+        if let Some(bytes @ 1..MIN_RECORD_BYTES) = settings.record_limit {
+            bail!(
+                "--record-limit {bytes} is too small: it is in bytes, and must be 0 or at least {MIN_RECORD_BYTES}"
+            );
+        }
         Ok(ServeConfig {
             node,
             listen_http,
@@ -501,6 +515,7 @@ impl ServeArgs {
             redis_must_expire: settings.redis_must_expire.unwrap_or(false),
             redis_limit_ttl: settings.redis_limit_ttl.unwrap_or(false),
             memory_limit: settings.memory_limit,
+            record_limit: Some(settings.record_limit.unwrap_or(DEFAULT_RECORD_BYTES)),
             http_certificate,
             auth_file: settings.auth_file,
             initial_admin: settings.initial_admin,
@@ -526,7 +541,7 @@ impl ServeArgs {
         initial_peers bootstrap_until join learner peer_cert peer_key peer_ca http_cert http_key auth_file initial_admin
         issuer_ca issuer_token_file insecure
         snapshot_after_entries snapshot_after_bytes election_timeout_ms keep_entries max_in_flight_proposals
-        max_in_flight_bytes free_space_floor memory_limit otlp_endpoint otlp_service_name trace_ratio
+        max_in_flight_bytes free_space_floor memory_limit record_limit otlp_endpoint otlp_service_name trace_ratio
         log_level check_invariants
     }
 

@@ -22,8 +22,10 @@ use crate::connections::certificate::Certificate;
 use crate::connections::client_connections::{
     ClientListener, FAILED_DRAIN_TIMEOUT, Listener, max_connections,
 };
+use crate::connections::clients::Clients;
 use crate::events::EventBroadcaster;
 use crate::http::http_server;
+use crate::record::{self, Record};
 use crate::redis::{self, Listen, Port, TtlPolicy};
 use crate::replica::advice::{explain_error, explain_failure, log_advice, warn_of_new_cluster};
 use crate::replica::applied_record::AppliedRecord;
@@ -31,12 +33,14 @@ use crate::replica::expiry_ticker::Ticker;
 use crate::replica::machine::LockMachine;
 use crate::replica::model_raise::raise_old_model;
 use crate::replica::node_context::NodeContext;
+use crate::replica::span_inbox::SpanInbox;
 use crate::routes::{OwnHosts, Shared, router};
 use crate::service::{MemoryLimit, Service};
 use crate::settings::config::{ServeArgs, ServeConfig};
 use crate::settings::machine_memory;
 use crate::start::reload::Reloader;
 use crate::start::signals::end_process_in_time;
+use crate::status::answers::Answers;
 use crate::status::crashes;
 use crate::status::node_details::NodeDetails;
 use crate::status::restart_check::RestartCheck;
@@ -93,6 +97,9 @@ pub(crate) trait Ports {
     /// Returns the function that opens the Redis port. `None` if the node has no such port.
     fn take_redis(&mut self) -> io::Result<Option<Listen<Self::Clients>>>;
 
+    /// Who has connected to these ports.
+    fn clients(&self) -> Arc<Clients>;
+
     /// Makes sure that the process ends soon, because the node has begun to stop.
     fn limit_stop(&self);
 
@@ -116,6 +123,7 @@ struct TcpPorts {
 struct ClientSettings {
     certificate: Option<Arc<Certificate>>,
     max_connections: usize,
+    known: Arc<Clients>,
 }
 
 impl ClientSettings {
@@ -131,6 +139,8 @@ impl ClientSettings {
             max_connections: self.max_connections,
             idle_timeout,
             open_connections: gauge!(CLIENT_CONNECTIONS, "port" => port),
+            clients: self.known.clone(),
+            protocol: port,
         }
     }
 }
@@ -149,6 +159,10 @@ impl Ports for TcpPorts {
             // No idle timeout, because Redis clients keep their connections open.
             Ok(clients.accept_clients("redis", socket.listen(BACKLOG)?, None))
         })))
+    }
+
+    fn clients(&self) -> Arc<Clients> {
+        self.clients.known.clone()
     }
 
     fn limit_stop(&self) {
@@ -194,6 +208,7 @@ pub async fn run(
         // If both ports are in use, HTTP clients and Redis clients each get half of the connections.
         max_connections: max_connections() / if redis.is_some() { 2 } else { 1 },
         certificate: protection.certificate.clone(),
+        known: Arc::default(),
     };
     let http = clients.accept_clients("http", http, Some(HTTP_IDLE_TIMEOUT));
     let ports = TcpPorts {
@@ -234,6 +249,7 @@ pub(crate) async fn serve<P: Ports>(
     let auth = protection.auth.clone();
     let mut app = Shared::new(exposition.clone(), auth, details);
     app.own_hosts = OwnHosts::of(&config);
+    app.clients = ports.clients();
     let app = Arc::new(app);
     // Accept clients from now on. Until the node has started, they get 503.
     let stopping = CancellationToken::new();
@@ -259,6 +275,9 @@ pub(crate) async fn serve<P: Ports>(
             "issuer keys",
             protection.auth.clone().keep_issuer_keys(access, folder),
         );
+        if let Some(record) = open_record(&config, &node, &context) {
+            background.spawn("record", app.record.get_or_init(|| record).clone().run());
+        }
         let serving = Serving::start(
             node.clone(),
             context,
@@ -309,6 +328,9 @@ pub(crate) async fn serve<P: Ports>(
         ports.limit_stop();
         serving.stop(clients, failure.is_some()).await?;
         if failure.is_none() {
+            if let Some(record) = app.record.get() {
+                record.finish().await;
+            }
             crashes::record_clean_stop(&config.node.data_directory).await;
         }
     } else {
@@ -320,6 +342,30 @@ pub(crate) async fn serve<P: Ports>(
         exporter.finish().await;
     }
     failure.map_or(Ok(()), |why| Err(ServeError::Failed(why)))
+}
+
+fn open_record(
+    config: &ServeConfig,
+    node: &Arc<Node<LockMachine>>,
+    context: &NodeContext,
+) -> Option<Arc<Record>> {
+    let settings = record::Settings {
+        directory: config.node.data_directory.join("record"),
+        limit_bytes: config.record_limit?,
+        node_name: config.node.member.name.clone(),
+        cluster_id: node.cluster_id().to_string(),
+    };
+    let (inbox, floor_bytes) = (
+        context.span_inbox.clone()?,
+        config.node.free_space_floor_bytes,
+    );
+    Some(Arc::new(Record::new(
+        node.clone(),
+        context,
+        inbox,
+        settings,
+        floor_bytes,
+    )))
 }
 
 /// The lock service on a node that has started.
@@ -342,7 +388,7 @@ impl Serving {
     ) -> Self {
         let events = EventBroadcaster::new(
             context.new_events,
-            context.event_dates,
+            context.event_notes,
             &node.cluster_id().to_string(),
         );
         let (waiters, stop) = (context.waiters, stopping.clone());
@@ -361,6 +407,13 @@ impl Serving {
         );
         node.stop_counting_spare_voters();
         background.spawn("verdicts", app.verdicts.clone().run(service.clone()));
+        let answers = Answers {
+            service: service.clone(),
+            verdicts: app.verdicts.clone(),
+            clients: app.clients.clone(),
+            record: app.record.get().cloned(),
+        };
+        background.spawn("answers", Arc::new(answers).run());
         background.spawn("waiting leases", service.clone().renew_waiting_leases());
         background.spawn("deliveries", service.clone().report_deliveries());
         let ticker = Ticker {
@@ -526,6 +579,7 @@ async fn start_node(
         check_invariants: config.check_invariants,
         record,
         auth: auth.clone(),
+        span_inbox: config.record_limit.map(|_| SpanInbox::default()),
         has_unverified_peers: config.has_unverified_peers(),
         ..NodeContext::default()
     };

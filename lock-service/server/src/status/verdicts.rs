@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use anyhow::anyhow;
 use lock_api::{ClusterResponse, NodeId};
 use raft_core::{ClusterView, RaftNode};
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::commit_check::{Checked, CommitCheck};
@@ -110,35 +109,20 @@ impl Verdicts {
         Ok(describe_cluster(service, checked, commits, &facts))
     }
 
-    /// Asks and answers the other members. Runs for the life of the node.
+    /// Asks the other members for their facts. Runs for the life of the node.
     pub async fn run(self: Arc<Self>, service: Arc<Service>) {
-        let asking = self.members.keep_asking(service.node());
-        tokio::join!(self.keep_answering(&service), asking);
+        self.members.keep_asking(service.node()).await;
     }
 
-    async fn keep_answering(self: &Arc<Self>, service: &Arc<Service>) {
-        let mut questions = service.node().receive_questions();
-        // The port for peers limits the open questions.
-        let mut answering = JoinSet::new();
-        while let Some((question, asker)) = questions.recv().await {
-            while answering.try_join_next().is_some() {}
-            let (verdicts, service) = (self.clone(), service.clone());
-            answering.spawn(async move {
-                match verdicts.answer(&service, &question).await {
-                    // Sending fails only if the connection has ended.
-                    Ok(answer) => drop(asker.send(answer.into())),
-                    Err(error) => tracing::debug!("cannot respond to a member: {error:#}"),
-                }
-            });
-        }
-    }
-
-    async fn answer(&self, service: &Service, question: &[u8]) -> anyhow::Result<Vec<u8>> {
-        let Question::Verdict { asking, timeout_ms } = serde_json::from_slice(question)? else {
-            return Ok(serde_json::to_vec(&self.members.gather_own(service).await)?);
-        };
-        let (node, limit) = (service.node(), Duration::from_millis(timeout_ms.into()));
-        let cluster = if node.leader() == Some(node.id()) {
+    /// Returns the leader's verdict to another member.
+    pub(super) async fn answer(
+        &self,
+        service: &Service,
+        asking: Asking,
+        limit: Duration,
+    ) -> anyhow::Result<Option<ClusterResponse>> {
+        let node = service.node();
+        Ok(if node.leader() == Some(node.id()) {
             let cluster = if asking.tests_commit {
                 self.check_alone(service, Instant::now() + limit).await
             } else {
@@ -146,19 +130,14 @@ impl Verdicts {
             };
             Some(cluster.map_err(|failure| anyhow!(failure.0.detail))?)
         } else if asking.may_forward {
-            ask_leader(
-                node,
-                Asking {
-                    may_forward: false,
-                    ..asking
-                },
-                limit,
-            )
-            .await
+            let asking = Asking {
+                may_forward: false,
+                ..asking
+            };
+            ask_leader(node, asking, limit).await
         } else {
             None
-        };
-        Ok(serde_json::to_vec(&cluster)?)
+        })
     }
 }
 

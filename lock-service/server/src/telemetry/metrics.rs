@@ -1,6 +1,6 @@
 //! Defines the metrics of the lock service, and renders them for Prometheus together with the metrics of `raft_core`.
 //!
-//! Labels are routes, statuses, error codes, topics and members, never lock names, owners or secrets.
+//! Labels are routes, statuses, error codes, topics, members and names of access tokens, never lock names, owners or secrets.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use ::metrics::{
 };
 use axum::extract::MatchedPath;
 use axum::response::Response;
-use lock_api::{ClusterResponse, ErrorCode, MemberView, Verdict};
+use lock_api::{ClusterResponse, MemberView, Principal, Problem, Verdict};
 use lock_model::{EventKind, LockTable, Usage};
 use metrics_exporter_prometheus::{
     BuildError, Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder,
@@ -32,6 +32,7 @@ pub const SECONDS: [f64; 17] = [
     50e-6, 100e-6, 250e-6, 500e-6, 1e-3, 2.5e-3, 5e-3, 10e-3, 25e-3, 50e-3, 0.1, 0.25, 0.5, 1.0,
     2.5, 5.0, 10.0,
 ];
+const QUEUE_BUCKETS: [f64; 10] = [1e-3, 0.01, 0.05, 0.25, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0];
 const COUNTS: [f64; 7] = [1.0, 4.0, 16.0, 64.0, 256.0, 1024.0, 4096.0];
 const BYTES: [f64; 8] = [
     256.0, 1024.0, 4096.0, 16384.0, 65536.0, 262144.0, 1048576.0, 4194304.0,
@@ -68,6 +69,12 @@ declare! {
         "HTTP requests, by route and status.";
     describe_histogram HTTP_REQUEST_SECONDS = "palisade_http_request_seconds", Seconds:
         "Duration of HTTP requests, by route. Includes the time that an acquire waits in the queue.";
+    describe_histogram QUEUE_SECONDS = "palisade_acquire_queue_seconds", Seconds:
+        "Time that an HTTP request has waited in the queue of a lock, by access token. Only requests that have waited.";
+    describe_histogram SERVICE_SECONDS = "palisade_acquire_service_seconds", Seconds:
+        "Duration of an acquire without its time in the queue, by access token.";
+    describe_gauge RECORD_BYTES = "palisade_record_bytes", Bytes:
+        "Size of this node's record of past holds and waits.";
     describe_counter REFUSALS = "palisade_refusals_total", Count:
         "Error responses, by code.";
     describe_histogram REDIS_COMMAND_SECONDS = "palisade_redis_command_seconds", Seconds:
@@ -145,6 +152,7 @@ impl Exposition {
     pub fn new() -> Result<(Self, PrometheusRecorder), BuildError> {
         let suffix = |suffix: &str| Matcher::Suffix(suffix.to_owned());
         let recorder = PrometheusBuilder::new()
+            .set_buckets_for_metric(Matcher::Full(QUEUE_SECONDS.to_owned()), &QUEUE_BUCKETS)?
             .set_buckets_for_metric(suffix("_seconds"), &SECONDS)?
             .set_buckets_for_metric(suffix("_entries"), &COUNTS)?
             .set_buckets_for_metric(suffix("_leases"), &COUNTS)?
@@ -382,9 +390,26 @@ pub fn measure_redis(command: &str, began: Instant, failed: bool) {
         .record(began.elapsed());
 }
 
-/// Carries the error code of a response to the metrics and traces, as an extension of the response.
+/// `in_queue` is the part of `total` in which the request waited for other holders.
+pub fn measure_acquire(principal: Option<&Principal>, total: Duration, in_queue: Option<Duration>) {
+    let name = || principal.map(Principal::to_string).unwrap_or_default();
+    let service = total.saturating_sub(in_queue.unwrap_or_default());
+    histogram!(SERVICE_SECONDS, "access_token" => name()).record(service);
+    if let Some(in_queue) = in_queue {
+        histogram!(QUEUE_SECONDS, "access_token" => name()).record(in_queue);
+    }
+}
+
+/// Removes the series that name access tokens, for a reader who may not see all locks.
+pub fn without_access_tokens(rendered: &str) -> String {
+    let is_public =
+        |line: &&str| !line.starts_with(QUEUE_SECONDS) && !line.starts_with(SERVICE_SECONDS);
+    rendered.split_inclusive('\n').filter(is_public).collect()
+}
+
+/// Carries the error of a response to the metrics, the traces and the list of clients, as an extension of the response.
 #[derive(Clone)]
-pub struct AnsweredCode(pub Arc<ErrorCode>);
+pub struct AnsweredProblem(pub Arc<Problem>);
 
 /// Counts a request to `route` with its response and duration.
 pub fn measure_response(route: Option<&MatchedPath>, duration: Duration, response: &Response) {
@@ -392,7 +417,7 @@ pub fn measure_response(route: Option<&MatchedPath>, duration: Duration, respons
     let status = response.status().as_str().to_owned();
     histogram!(HTTP_REQUEST_SECONDS, "route" => route.clone()).record(duration);
     counter!(HTTP_REQUESTS, "route" => route, "status" => status).increment(1);
-    if let Some(AnsweredCode(code)) = response.extensions().get() {
-        counter!(REFUSALS, "code" => code.as_str().to_owned()).increment(1);
+    if let Some(AnsweredProblem(problem)) = response.extensions().get() {
+        counter!(REFUSALS, "code" => problem.code.as_str().to_owned()).increment(1);
     }
 }

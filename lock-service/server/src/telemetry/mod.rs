@@ -1,5 +1,6 @@
 //! Logs, metrics and traces.
 
+pub mod log_limit;
 pub mod log_queue;
 pub mod logging;
 pub mod metrics;

@@ -40,7 +40,6 @@ impl Session {
         }) {
             Ok(caller) => caller,
             Err(Failure(problem)) if problem.code == ErrorCode::Unauthenticated => {
-                self.shared.refused.log(self.activity.source, "redis");
                 let why = problem.detail;
                 return Err(Reply::Error(format!(
                     "WRONGPASS invalid token: the password must be an access token, and {why}"
@@ -204,7 +203,8 @@ impl Session {
             (b"GETNAME", []) if self.name.is_empty() => Ok(Reply::Nil),
             (b"GETNAME", []) => Ok(Reply::text(self.name.clone())),
             (b"ID", []) => Ok(Reply::Integer(self.id)),
-            (b"SETINFO", [field, _]) if is_one_of(field, ["LIB-NAME", "LIB-VER"]) => {
+            (b"SETINFO", [field, value]) if is_one_of(field, ["LIB-NAME", "LIB-VER"]) => {
+                self.library.set(field, value);
                 Ok(Reply::ok())
             }
             (b"NO-EVICT" | b"NO-TOUCH", [state]) if is_one_of(state, ["ON", "OFF"]) => {

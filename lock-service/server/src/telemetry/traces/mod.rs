@@ -24,7 +24,7 @@ pub use self::exporter::Exporter;
 pub use self::recorder::{SpanRecorder, current_context, is_our_span};
 pub use self::sampling::Sampling;
 pub use self::settings::{TraceConfig, TraceFlags, parse_collector};
-use crate::telemetry::metrics::AnsweredCode;
+use crate::telemetry::metrics::AnsweredProblem;
 
 const TRACE_STATE_HEADER: &str = "tracestate";
 /// Each waiting span has a copy of the state. The W3C asks to pass on at least this much.
@@ -77,8 +77,8 @@ fn trace_state(headers: &HeaderMap) -> String {
 pub fn record_response(span: &Span, response: &Response) {
     let status = response.status();
     span.record("http.response.status_code", i64::from(status.as_u16()));
-    if let Some(AnsweredCode(code)) = response.extensions().get() {
-        span.record("error.type", code.as_str());
+    if let Some(AnsweredProblem(problem)) = response.extensions().get() {
+        span.record("error.type", problem.code.as_str());
     }
     if status.is_server_error() {
         span.record("otel.status_code", "ERROR");

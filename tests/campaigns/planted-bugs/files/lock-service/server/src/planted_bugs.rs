@@ -62,7 +62,7 @@ pub fn may_compare_states() -> bool {
     HARNESS_BUG.is_none()
 }
 
-pub fn apply(table: &mut LockTable, at: Entry, command: &Command) -> EntryOutcome {
+pub fn apply(table: &mut LockTable, at: Entry, command: &Command, ended: &mut Vec<lock_model::EndedSpan>) -> EntryOutcome {
     if is_planted("busy-lease-forgets") {
         lock_model::planted_bugs::forget_older_answers(table);
     }
@@ -82,7 +82,7 @@ pub fn apply(table: &mut LockTable, at: Entry, command: &Command) -> EntryOutcom
             let now = at.now.max(Timestamp(unix_ms()));
             table.apply(Entry { now, ..at }, command)
         }
-        _ => table.apply(at, command),
+        _ => table.apply_and_report(at, command, ended),
     }
 }
 
