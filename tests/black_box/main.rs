@@ -15,6 +15,7 @@ mod command_line;
 mod dev;
 mod events;
 mod fencing_postgres;
+mod incidents;
 mod jobs;
 mod kernel;
 mod kv;

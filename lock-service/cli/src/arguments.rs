@@ -14,7 +14,10 @@ use crate::bench::arguments::BenchArguments;
 use crate::cluster::members::MembersCommand;
 use crate::force_release::arguments::ForceReleaseArguments;
 use crate::hold::pipeline::{AcquireArguments, HoldArguments, ResultWord};
+use crate::inspect::holds::HoldsArguments;
 use crate::inspect::locks::parse_token;
+use crate::inspect::top::TopArguments;
+use crate::inspect::watch::WatchArguments;
 use crate::jobs::forget::ForgetArguments;
 use crate::jobs::history::HistoryArguments;
 use crate::lock::arguments::LockArguments;
@@ -99,20 +102,14 @@ for another reason than the wait after a restore.")]
     },
     /// List the leases, their owners and their locks
     Leases,
-    /// Print the events of locks as they happen
-    Watch {
-        /// Lock to watch [default: all]
-        #[arg(conflicts_with = "prefix")]
-        name: Option<LockName>,
-
-        /// Watch all locks whose names begin with this
-        #[arg(long)]
-        prefix: Option<String>,
-
-        /// Start after this position (index.ordinal) instead of now
-        #[arg(long, value_name = "POSITION")]
-        after: Option<String>,
-    },
+    Watch(WatchArguments),
+    Holds(HoldsArguments),
+    Top(TopArguments),
+    /// List the clients of all nodes, with their libraries and errors
+    ///
+    /// Shows the clients that are connected or were seen in the last 24 hours. A node forgets its clients when it
+    /// restarts. Needs the role `admin`.
+    Clients,
     /// Check whether a lock is still held with a fencing token
     #[command(after_help = "\
 Exit status: 0 current (at the time of the check), 1 superseded (the lock was released or lost, which is final), \

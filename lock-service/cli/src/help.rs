@@ -19,6 +19,8 @@ const GROUPS: [(&str, &[&str]); 2] = [
             "lock-info",
             "leases",
             "watch",
+            "holds",
+            "top",
             "fence-check",
         ],
     ),
@@ -27,6 +29,7 @@ const GROUPS: [(&str, &[&str]); 2] = [
         &[
             "status",
             "members",
+            "clients",
             "token",
             "settings",
             "quota",

@@ -39,7 +39,7 @@ use crate::arguments::{Arguments, Command};
 use crate::cluster::{backup, members, restore_hold, settings, status};
 use crate::exit::{Failure, Outcome};
 use crate::hold::pipeline;
-use crate::inspect::{locks, watch};
+use crate::inspect::{clients, holds, locks, top, watch};
 use crate::jobs::{forget, history};
 use crate::output::Output;
 use crate::process::{signals, watchdog};
@@ -135,11 +135,10 @@ async fn use_cluster(arguments: Arguments, output: Output) -> Outcome {
         Command::Locks { prefix } => locks::show_locks(&client, &prefix, output).await,
         Command::LockInfo { name } => locks::show_lock(&client, &name, output).await,
         Command::Leases => locks::show_leases(&client, output).await,
-        Command::Watch {
-            name,
-            prefix,
-            after,
-        } => Box::pin(watch::run(&client, name, prefix, after, output)).await,
+        Command::Watch(arguments) => Box::pin(watch::run(&client, arguments, output)).await,
+        Command::Holds(arguments) => holds::run(&client, arguments, output).await,
+        Command::Top(arguments) => top::run(&client, arguments, output).await,
+        Command::Clients => clients::run(&client, output).await,
         Command::FenceCheck { name, token } => {
             locks::check_fencing_token(&client, &name, token, output).await
         }

@@ -65,6 +65,7 @@ mod local_deadline;
 mod nodes;
 mod observer;
 mod periods;
+mod record;
 mod renewal;
 mod renewal_loop;
 mod renewal_thread;
