@@ -5,4 +5,4 @@
 //! `cargo install` get none of these features. `tests/deployment/test-builds` fails if one is missing.
 
 // Otherwise cargo warns of unused dependencies.
-use {hashbrown as _, lock_client as _, lock_service as _, raft_core as _};
+use {lock_client as _, lock_service as _, raft_core as _};

@@ -40,6 +40,8 @@ pub struct Throttles {
     pub reads: Throttle,
     /// Searches of the record. They can wait for the disk, which must not delay `reads`.
     pub searches: Throttle,
+    /// Requests for the record, which ask the other members. They take turns without a pause.
+    pub inquiries: Throttle,
     pub changes: Throttle,
     pub releases: Throttle,
     /// Acquires that are in their queues already. A late repeat lets others overtake its waiter. So these take turns
@@ -59,6 +61,7 @@ impl Default for Throttles {
             bodies: Throttle::new(8),
             reads: with_credit(),
             searches: with_credit(),
+            inquiries: Throttle::new(1),
             changes: Throttle::new(8),
             releases: Throttle::new(8),
             repeats: Throttle::new(8),

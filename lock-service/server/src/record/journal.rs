@@ -1,10 +1,10 @@
 //! Follows the applied entries: dates their spans, skips those that are recorded already, and notices gaps. Pure.
 
 use lock_api::{Gap, GapReason, Stall};
-use lock_model::{Position, Timestamp};
+use lock_model::Position;
 use serde::{Deserialize, Serialize};
 
-use super::calendar::{Calendar, offset_of};
+use super::calendar::{Calendar, Point, offset_of};
 use super::row::Row;
 use crate::replica::span_inbox::{AppliedEntry, Batch};
 
@@ -24,8 +24,7 @@ pub struct Journal {
 pub struct Progress {
     pub cluster_id: String,
     /// All spans up to here are recorded, or are in a gap.
-    pub position: Position,
-    clock: Timestamp,
+    pub last: Point,
     /// Nothing that ended before this date is still to be recorded.
     pub complete_ms: u64,
     /// When this was written.
@@ -53,8 +52,7 @@ impl Journal {
     pub fn new(cluster_id: String) -> Self {
         let progress = Progress {
             cluster_id,
-            position: Position::default(),
-            clock: Timestamp(0),
+            last: Point::default(),
             complete_ms: 0,
             written_ms: 0,
             open_gap: Some(GapReason::NotBegun),
@@ -76,7 +74,7 @@ impl Journal {
         let mut rows = Vec::with_capacity(batch.spans.len());
         let mut spans = batch.spans.into_iter().peekable();
         for (entry, offset) in batch.entries.iter().zip(offsets(&batch.entries)) {
-            let recorded = self.progress.position;
+            let recorded = self.progress.last.position;
             if entry.after > recorded {
                 self.follow(entry, offset, &reason);
             }
@@ -100,7 +98,7 @@ impl Journal {
         self.skip_to(entry.before, reason);
         // Without an offset of its own, an entry has that of the entry before it, unless some are missing in between.
         if let Some(offset) = offset {
-            self.calendar.adjust(self.progress.clock, offset);
+            self.calendar.adjust(self.progress.last, offset);
         }
         if offset.is_some() || self.progress.open_gap.is_none() && self.calendar.offset().is_some()
         {
@@ -108,12 +106,16 @@ impl Journal {
         } else {
             self.progress.open_gap.get_or_insert(GapReason::NotBegun);
         }
-        (self.progress.position, self.progress.clock) = (entry.after, entry.clock);
+        self.progress.last = Point {
+            clock: entry.clock,
+            position: entry.after,
+            token: entry.last_token,
+        };
     }
 
     fn skip_to(&mut self, position: Position, reason: &GapReason) {
-        if position > self.progress.position {
-            self.progress.position = position;
+        if position > self.progress.last.position {
+            self.progress.last.position = position;
             self.progress.open_gap.get_or_insert_with(|| reason.clone());
         }
     }

@@ -35,7 +35,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use self::calendar::offset_of;
+use self::calendar::{Point, offset_of};
 pub use self::journal::Notes;
 use self::journal::Present;
 use self::search::Source;
@@ -248,7 +248,12 @@ impl Record {
         principal: Option<&Principal>,
         deadline: Instant,
     ) -> Result<Searched<S::Found>, Failure> {
-        self.node.read_barrier(deadline).await?;
+        self.node.read_barrier(deadline).await.map_err(|error| {
+            unavailable(
+                ErrorCode::NoLeader,
+                &format!("{error}. Retry, on this node or another"),
+            )
+        })?;
         let turn = self
             .throttles
             .searches
@@ -275,7 +280,7 @@ impl Record {
         let found = writer.read(|store, journal| {
             let mut calendar = journal.calendar.clone();
             if calendar.offset().is_none() {
-                calendar.adjust(table.clock(), offset_of(table.clock(), now_ms));
+                calendar.adjust(Point::default(), offset_of(table.clock(), now_ms));
             }
             search.run(&Source {
                 store,

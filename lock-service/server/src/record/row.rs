@@ -63,8 +63,10 @@ impl Row {
         calendar: &Calendar,
     ) -> Self {
         // The wall clock may have been set back.
-        let date = |clock| calendar.date(clock).min(ended_ms);
+        let date = |clock| calendar.date_in(&span, clock).min(ended_ms);
+        let began_ms = date(span.began);
         let renewal = span.hold.and_then(|hold| hold.renewal);
+        let renewal_ms = renewal.map(|(ttl_ms, at)| (ttl_ms, ended_ms - date(at)));
         let (end, position) = end.unzip();
         Self {
             lock: span.lock,
@@ -73,10 +75,7 @@ impl Row {
             measure: Measure {
                 is_hold: span.hold.is_some(),
                 end,
-                began_ms: match end {
-                    Some(SpanEnd::Refused) => ended_ms,
-                    _ => date(span.began),
-                },
+                began_ms,
                 ended_ms,
             },
             detail: Detail {
@@ -85,7 +84,7 @@ impl Row {
                 lease: span.lease,
                 mode: span.mode,
                 token: span.hold.map(|hold| hold.token),
-                renewal_ms: renewal.map(|(ttl_ms, at)| (ttl_ms, ended_ms - date(at))),
+                renewal_ms,
             },
         }
     }

@@ -70,6 +70,7 @@ impl Recorder {
             before,
             after: self.position,
             clock: Timestamp(self.clock),
+            last_token: token_at(self.position),
             applied_unix_ms: self.now_ms(),
             is_replayed: false,
             leaders_unix_ms: None,
@@ -91,7 +92,7 @@ impl Recorder {
                 queued_position,
                 began,
                 hold: Some(SpanOfHold {
-                    token: FencingToken((1 << 50) + self.position.index),
+                    token: token_at(queued_position),
                     renewal: Some((15_000, began)),
                 }),
             },
@@ -180,6 +181,11 @@ impl Recorder {
         };
         gaps.into_iter().map(relative).collect()
     }
+}
+
+/// Each entry grants a lock.
+fn token_at(position: Position) -> FencingToken {
+    FencingToken((1 << 50) + position.index)
 }
 
 fn with_prefix(prefix: &str) -> Selection {
@@ -298,6 +304,32 @@ fn hold_across_an_outage_has_its_true_dates() {
         ["before 0 10", "across 10 3600020", "after 3600020 3600030"]
     );
     assert_eq!(node.gaps(), []);
+}
+
+#[test]
+fn grant_right_after_a_stop_of_the_clock_is_dated_after_it() {
+    for has_waited in [false, true] {
+        let (mut node, _folder) = started(u64::MAX);
+        node.stopped_ms = HOUR_MS;
+        node.hold("old", "host", 0, SpanEnd::Released);
+        node.release("new");
+        if has_waited {
+            node.batch.spans[1].span.queued_position = Position::default();
+        }
+        node.write();
+        assert_eq!(node.times(), ["old 0 3600000", "new 3600000 3600010"]);
+    }
+}
+
+#[test]
+fn deleted_record_begins_again() {
+    let (mut node, folder) = started(u64::MAX);
+    std::fs::remove_dir_all(folder.path().join("record")).unwrap();
+    for lock in ["dropped", "new"] {
+        node.release(lock);
+        node.write();
+    }
+    assert_eq!(node.times(), ["new 10 20"]);
 }
 
 #[test]

@@ -65,6 +65,8 @@ impl Writer {
         self.has_failed = written.is_err();
         if let Err(error) = written {
             self.discard_if_corrupt(&error);
+            // Somebody may have deleted the directory to get its space, which is free only once the file is closed.
+            self.open.take_if(|_| error.is::<io::Error>());
         }
     }
 
@@ -90,7 +92,8 @@ impl Writer {
             });
         }
         stalls.into_iter().for_each(|it| new.notes.add_stall(it));
-        let has_news = new.progress.position != old.progress.position || new.notes != old.notes;
+        let has_news =
+            new.progress.last.position != old.progress.last.position || new.notes != old.notes;
         if !has_news && present.unix_ms.abs_diff(old.progress.written_ms) < IDLE_WRITE_MS {
             return Ok(());
         }

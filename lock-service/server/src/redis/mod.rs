@@ -250,6 +250,8 @@ mod tests {
             max_connections: 8,
             idle_timeout: None,
             open_connections: metrics::Gauge::noop(),
+            clients: Arc::default(),
+            protocol: "redis",
         });
         let stop = CancellationToken::new();
         tokio::spawn(run(

@@ -71,6 +71,7 @@ impl LockMachine {
                 before,
                 after: self.table.last_position(),
                 clock: self.table.clock(),
+                last_token: self.table.token_counter(),
                 applied_unix_ms: unix_ms(),
                 is_replayed,
                 leaders_unix_ms: match command.operation {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use lock_model::{EndedSpan, Position, Timestamp};
+use lock_model::{EndedSpan, FencingToken, Position, Timestamp};
 use parking_lot::Mutex;
 
 /// The limit of spans, and of entries. At this limit, the older half is dropped.
@@ -15,6 +15,8 @@ pub struct AppliedEntry {
     pub before: Position,
     pub after: Position,
     pub clock: Timestamp,
+    /// The last fencing token that was issued.
+    pub last_token: FencingToken,
     /// When this node applied the entry.
     pub applied_unix_ms: u64,
     /// Whether the node had not yet caught up after its start.
@@ -40,7 +42,7 @@ impl SpanInbox {
         let mut batch = self.0.lock();
         match batch.entries.last_mut() {
             Some(entry) if entry.after.index == command.after.index => {
-                entry.after = command.after;
+                (entry.after, entry.last_token) = (command.after, command.last_token);
                 entry.leaders_unix_ms = entry.leaders_unix_ms.or(command.leaders_unix_ms);
             }
             _ => {

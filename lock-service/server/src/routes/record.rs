@@ -16,8 +16,11 @@ use crate::http::json::Json;
 use crate::http::problem::{Failure, invalid_field};
 use crate::record::{Locks, Notes, Search, Searched, Selection, SpanSearch, TopSearch};
 use crate::status::questions::Question;
+use crate::throttle::MAX_WORK_AT_ONCE;
 
 const DEFAULT_RANGE_MS: u64 = 3_600_000;
+/// More requests at once would crowd out the members' questions about each other's health.
+const AT_ONCE: u64 = 4;
 /// Another node's record is used only if its gaps are this much shorter.
 const OWN_ADVANTAGE_MS: u64 = 500;
 
@@ -147,6 +150,13 @@ async fn search<Query, S: Search>(
     let no_record = || Failure::new(ErrorCode::NotFound, "this node keeps no record");
     let record = call.app.record.get().ok_or_else(no_record)?;
     let (since_ms, until_ms) = (search.selection().since_ms, search.selection().until_ms);
+    let (principal, inquiries) = (
+        call.caller.principal(),
+        &call.service()?.throttles.inquiries,
+    );
+    let _turn = inquiries
+        .wait_for_turn(principal.as_ref(), MAX_WORK_AT_ONCE / AT_ONCE, deadline)
+        .await?;
     let all = Question::RecordNotes
         .ask_all(node, record.notes(), deadline)
         .await;
@@ -177,7 +187,6 @@ async fn search<Query, S: Search>(
     let (name, searched) = match searched {
         Some(searched) => searched,
         None => {
-            let principal = call.caller.principal();
             let own = record.search(search, principal.as_ref(), deadline).await?;
             (record.node_name.clone(), own)
         }
