@@ -35,8 +35,11 @@ export function update(old, children) {
       if (before.data !== next.data) before.data = next.data;
       return;
     }
-    // An input that somebody has edited no longer follows its attribute.
-    if (before.nodeName === 'INPUT' && before.defaultValue !== next.defaultValue && before !== document.activeElement) before.value = next.value;
+    if (before.nodeName === 'INPUT' && before.defaultValue !== next.defaultValue) {
+      // A field does not change while somebody edits it. Afterwards, it no longer follows its attribute.
+      if (before === document.activeElement) next.defaultValue = before.defaultValue;
+      else before.value = next.value;
+    }
     for (const { name } of [...before.attributes]) {
       if (name !== 'style' && !next.hasAttribute(name)) before.removeAttribute(name);
     }

@@ -15,7 +15,7 @@ export function staleness() {
   const answer = state.answers.get(route().place);
   if (!answer) return null;
   if (state.lostAt !== null || state.problem || isOutdated(answer)) {
-    return `The data below is stale: it was read ${ago(performance.now() - answer.at)}${state.problem ? `, and now ${state.problem}` : '.'}`;
+    return `The data below is stale: it was read ${ago(performance.now() - answer.at)}.${state.problem && state.lostAt === null ? ` The last refresh has failed: ${state.problem}` : ''}`;
   }
   return answer.isConfirmed ? null : `The data below may be stale: it comes from ${new URL(answer.source).host}, and no quorum has confirmed it.`;
 }

@@ -42,7 +42,7 @@ function topTable({ rows, coverage, is_approximate: isApproximate }, { by, sort 
 export function drawHottest() {
   const query = hottestQuery();
   const choices = (name, label, all) => h('div', { class: 'filters', role: 'group', 'aria-label': label },
-    name === 'sort' && h('span', { class: 'quiet' }, 'Most'),
+    name === 'sort' && h('span', { class: 'quiet' }, 'Sort:'),
     Object.entries(all).map(([value, title]) => optionButton(name, value, title, value === query.filter[name])));
   return [
     h('div', { class: 'search' }, searchField('lock name prefix')),

@@ -24,11 +24,14 @@ const RANGES = { '1min': MINUTE_MS, '15min': 15 * MINUTE_MS, '1h': 60 * MINUTE_M
 /** @returns {{range: string, until: ?number}} The range that the address names. */
 export function chosenRange() {
   const until = route().options.get('until');
-  return { range: chosen('range', RANGES, '1h'), until: /^\d{1,14}$/.test(until) ? Number(until) : null };
+  return { range: chosen('range', RANGES, '1h'), until: /^[1-9]\d{0,13}$/.test(until) ? Number(until) : null };
 }
 
+let isReading = false;
+
 /**
- * Reads the record in the background, if the query is new or its answer is old.
+ * Reads the record in the background, if the query is new or its answer is old. Only one query runs at a time, also
+ * while somebody types a prefix.
  * @param {?RecordQuery} query
  */
 export async function readRecord(query) {
@@ -36,13 +39,14 @@ export async function readRecord(query) {
   const key = JSON.stringify(query);
   if (state.record?.key !== key) state.record = { key, answer: null, problem: null, dueAt: 0 };
   const { record, status } = state;
-  if (performance.now() < record.dueAt) return;
-  record.dueAt = Infinity;
+  if (isReading || performance.now() < record.dueAt) return;
+  isReading = true;
   const end = query.until ?? status.unix_ms;
   const parameters = new URLSearchParams({ ...query.filter, since_unix_ms: Math.max(0, end - RANGES[query.range]) });
   if (query.until) parameters.set('until_unix_ms', query.until);
   try {
     record.answer = await get(`${query.path}?${parameters}`);
+    record.answer.coverage.readUnixMs = query.until ? status.unix_ms : record.answer.coverage.until_unix_ms;
     record.problem = null;
   } catch (error) {
     if (!isFailedRequest(error)) throw error;
@@ -50,8 +54,10 @@ export async function readRecord(query) {
     if (error.status < 500) record.answer = null;
   } finally {
     record.dueAt = performance.now() + RECORD_EVERY_MS;
+    isReading = false;
   }
-  redraw();
+  if (state.record === record) redraw();
+  else soon(0);
 }
 
 /**
@@ -73,7 +79,7 @@ export function rangeControls() {
     // Each typed digit is a change.
     soon(500);
   };
-  const value = until === null ? '' : date(until).replace(' ', 'T');
+  const value = date(until ?? state.status.unix_ms).replace(' ', 'T');
   return h('div', { class: 'range' },
     h('div', { class: 'filters', role: 'group', 'aria-label': 'Range' }, Object.keys(RANGES).map((name) => optionButton('range', name, name.replace(/\d+/, '$& '), name === range))),
     h('div', { class: 'filters' },

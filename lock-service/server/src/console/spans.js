@@ -42,8 +42,8 @@ export function ending({ kind, end }) {
   return (kind === 'hold' ? HOLD_ENDS : SPAN_WAIT_ENDS).get(end) ?? `${kind} ended: ${end}`;
 }
 
-/** A span that has not ended counts until the end of the range. */
-export const endOf = (span, coverage) => span.ended_unix_ms ?? Math.max(span.began_unix_ms, coverage.until_unix_ms);
+/** A span that has not ended counts until the record was read. */
+export const endOf = (span, coverage) => span.ended_unix_ms ?? Math.max(span.began_unix_ms, coverage.readUnixMs);
 
 export const describeStall = (stall) => `Node ${stall.node} ${STALLS.get(stall.kind) ?? `stalled (${stall.kind})`} for ${fineDuration(stall.ended_unix_ms - stall.began_unix_ms)}.`;
 
