@@ -4,12 +4,10 @@ import re
 from concurrent.futures import Executor
 
 import pytest
-from console_cluster import ConsoleCluster
+from console_cluster import WAIT_MS, ConsoleCluster
 from lab.node import Rejected
 from playwright.sync_api import Page, expect
-from steps import DATE, SCRIPT, expect_texts, follow, sign_in, visit
-
-WAIT_MS = 50_000
+from steps import DATE, SCRIPT, expect_texts, follow, force_release, sign_in, visit
 
 
 def test_only_a_known_token_signs_in(cluster: ConsoleCluster, page: Page) -> None:
@@ -44,13 +42,54 @@ def test_force_release_grants_the_next_request(cluster: ConsoleCluster, page: Pa
     expect_texts(page, "Held by alice", "1 request is waiting", "bob")
 
     page.get_by_role("button", name="Force-release…").click()
-    dialog = page.get_by_role("dialog")
-    expect(dialog).to_contain_text("bob gets the lock next")
-    dialog.get_by_label("Release it immediately").check()
-    dialog.get_by_role("button", name="Force-release").click()
+    expect(page.get_by_role("dialog")).to_contain_text("bob gets the lock next")
+    force_release(page)
     expect_texts(page, "The lease of alice was revoked", "Held by bob", "alice lost it")
     expect(page.get_by_role("heading", name="History")).to_be_hidden()
     assert bob.result()["token"]
+
+
+def test_writer_is_next_only_after_the_last_reader(cluster: ConsoleCluster, page: Page, background: Executor) -> None:
+    for reader in ["rita", "ralph"]:
+        cluster.acquire("document", reader, mode="shared")
+    writer = background.submit(cluster.acquire, "document", "wanda", wait_ms=WAIT_MS)
+    visit(page, "/#/lock/document", cluster.admin)
+    expect_texts(page, "1 request is waiting")
+    dialog = page.get_by_role("dialog")
+
+    page.locator(".card", has_text="rita").get_by_role("button", name="Force-release…").click()
+    expect(dialog).to_contain_text("ralph keeps the lock.wanda still waits")
+    force_release(page)
+    assert [waiter["owner"] for waiter in cluster.lock("document")["queue"]] == ["wanda"]
+
+    expect(page.locator(".holder")).to_have_count(1)
+    page.get_by_role("button", name="Force-release…").click()
+    expect(dialog).to_contain_text("wanda gets the lock next")
+    force_release(page)
+    assert writer.result()["token"]
+
+
+def test_all_16_holders_can_be_seen_and_released(cluster: ConsoleCluster, page: Page, background: Executor) -> None:
+    owners = [f"worker-{number}" for number in range(1, 17)]
+    grants = [cluster.acquire("pool", owner, mode="permits", limit=16) for owner in owners]
+    cluster.post("/v1/acquire", lock="scratch", lease=grants[-1]["lease"])
+    large = background.submit(cluster.acquire, "pool", "large", mode="permits", limit=16, permits=2, wait_ms=WAIT_MS)
+    visit(page, "/#/lock/pool", cluster.admin)
+    expect_texts(page, "1 request is waiting")
+    holders, dialog = page.locator(".holders"), page.get_by_role("dialog")
+    expect(holders.locator("td:first-child")).to_have_text(owners)
+    expect(holders.get_by_role("button", name="Force-release…")).to_have_count(16)
+
+    holders.get_by_role("row", name="worker-16").get_by_role("button").click()
+    expect(dialog).to_contain_text("worker-16 also loses scratch")
+    expect(dialog).to_contain_text("large still waits: it needs 2 permits, and only 1 will be free")
+    force_release(page)
+    expect(holders.locator("td:first-child")).to_have_text(owners[:-1])
+
+    holders.get_by_role("row", name="worker-15").get_by_role("button").click()
+    expect(dialog).to_contain_text("14 other holders keep the lock.large gets the lock next")
+    force_release(page)
+    assert large.result()["token"]
 
 
 def test_only_the_delay_that_was_shown_is_ended(cluster: ConsoleCluster, page: Page) -> None:
@@ -149,8 +188,9 @@ def test_every_view_fits_on_a_phone(cluster: ConsoleCluster, page: Page) -> None
     page.set_viewport_size({"width": width, "height": 740})
     visit(page, "/", cluster.admin)
     views = {"": long, "jobs": long, f"job/{long}": "History", "leases": long, "events": long}
-    views |= {"cluster": "Follower", "lock/long": long, "lock/short": "Held by bob"}
+    views |= {"cluster": "Follower", "lock/long": long, "lock/short": "still held"}
+    views |= {"hottest": long, "hottest?by=owner": long, f"owner/{long}": "still held"}
     for view, text in views.items():
         page.goto(f"/#/{view}")
-        expect(page.locator(f"#view-{view.partition('/')[0]}")).to_contain_text(text)
+        expect(page.locator(f"#view-{re.split('[/?]', view)[0]}")).to_contain_text(text)
         assert page.evaluate("document.documentElement.scrollWidth") <= width, view
