@@ -48,7 +48,8 @@ async fn acquire_repeats_with_the_same_ids_and_renews_old_grants() {
     let cases: [(&[Answer], bool, usize); 7] = [
         (&[], true, 0),
         // `no_leader` proves that the request had no effect, so the grant needs no renewal.
-        (&[no_leader, no_leader], true, 0),
+        // After a second one, the random pauses could add up to enough to shorten the wait in the body.
+        (&[no_leader], true, 0),
         (&[|_| Reaction::Drop], true, 1),
         (&[|_| problem("deadline_exceeded")], true, 1),
         (&[other_program, nonsense], true, 1),
