@@ -37,6 +37,7 @@ pub struct ClientBuilder {
     exchange: Option<Box<dyn Exchange>>,
     gateway: GatewayOptions,
     observers: Vec<Observer>,
+    user_agent: &'static str,
 }
 
 impl fmt::Debug for ClientBuilder {
@@ -64,6 +65,7 @@ impl Default for ClientBuilder {
             exchange: None,
             gateway: GatewayOptions::default(),
             observers: Vec::new(),
+            user_agent: concat!("palisade-rust/", env!("CARGO_PKG_VERSION")),
         }
     }
 }
@@ -217,6 +219,14 @@ impl ClientBuilder {
         self
     }
 
+    /// For `palisade`. A [`header`](Self::header) with this name takes precedence.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn user_agent(mut self, user_agent: &'static str) -> Self {
+        self.user_agent = user_agent;
+        self
+    }
+
     /// Replaces the HTTP client with your own, or with a simulation. It must itself send the access token, and take care
     /// of TLS, proxies, headers and a path prefix. Renewals call it on their own thread, unless you replace the
     /// [`clock`](Self::clock) too.
@@ -342,7 +352,13 @@ impl ClientBuilder {
                     certificate: self.gateway.certificate,
                     connector: Box::new(connector),
                 });
-                Box::new(Http::new(self.bearer_token, trust, ca_file, gateway)?)
+                Box::new(Http::new(
+                    self.bearer_token,
+                    trust,
+                    ca_file,
+                    gateway,
+                    self.user_agent,
+                )?)
             }
         };
         Ok(Client {

@@ -54,6 +54,7 @@ pub(crate) struct Http {
     authorization: RwLock<Option<HeaderValue>>,
     token_file: Option<PathBuf>,
     gateway: Gateway,
+    user_agent: &'static str,
 }
 
 #[derive(Clone)]
@@ -68,6 +69,7 @@ impl Http {
         trust: Trust,
         ca_file: Option<CaFile>,
         gateway: Gateway,
+        user_agent: &'static str,
     ) -> Result<Self, Error> {
         let (authorization, token_file) = match bearer_token {
             None => (None, None),
@@ -86,6 +88,7 @@ impl Http {
             authorization: RwLock::new(authorization),
             token_file,
             gateway,
+            user_agent,
         })
     }
 
@@ -138,7 +141,7 @@ impl Http {
             .header(ACCEPT, "*/*")
             // A proxy that compresses would hold events back. If it compresses anyway, the answer is unpacked.
             .header(ACCEPT_ENCODING, "identity")
-            .header(USER_AGENT, concat!("palisade/", env!("CARGO_PKG_VERSION")));
+            .header(USER_AGENT, self.user_agent);
         if let Some(limit) = request.server_timeout {
             builder = builder.header(TIMEOUT_HEADER, limit.as_millis().max(1).to_string());
         }

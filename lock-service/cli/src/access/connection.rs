@@ -14,6 +14,7 @@ use user_input::SchemeSettings;
 /// The help heading for the options that all commands share. It makes a command's own options appear first.
 pub(crate) const COMMON: &str = "Global options";
 const GATEWAY: &str = "Proxies and gateways";
+pub(crate) const USER_AGENT: &str = concat!("palisade-cli/", env!("CARGO_PKG_VERSION"));
 
 /// One value of `--endpoints`. The alias is needed because clap would treat a plain `Vec` as several values.
 pub(crate) type EndpointList = Vec<Endpoint>;
@@ -262,6 +263,7 @@ impl Connection {
     fn builder(&self, endpoints: &[Endpoint]) -> ClientBuilder {
         let mut builder = Client::builder()
             .endpoints(endpoints.iter().map(Endpoint::as_str))
+            .user_agent(USER_AGENT)
             .renew_on_callers_runtime();
         if let Some(path) = &self.token_file {
             builder = builder.bearer_token_file(path);

@@ -15,7 +15,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::arguments::BenchMode;
-use crate::access::connection::Connection;
+use crate::access::connection::{Connection, USER_AGENT};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request may take, not counting the time that it waits for a lock.
@@ -63,7 +63,7 @@ impl Node {
             }
             _ => None,
         };
-        let mut headers = format!("host: {authority}\r\n");
+        let mut headers = format!("host: {authority}\r\nuser-agent: {USER_AGENT}\r\n");
         if let Some(token) = token {
             headers.push_str(&format!("authorization: Bearer {token}\r\n"));
         }

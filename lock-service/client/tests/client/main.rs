@@ -12,3 +12,4 @@ mod renewal_loop;
 mod retries;
 mod simulation;
 mod support;
+mod user_agent;
