@@ -318,10 +318,8 @@ impl<L> LockRequest<L> {
             Err(Error::Refused { problem })
                 if is_wait_after_restore(&problem) && !self.leaves_outages_to_caller =>
             {
-                let failures = vec![AttemptFailure {
-                    endpoint: client.endpoints()[client.transport.preferred_endpoint()].clone(),
-                    reason: problem.to_string(),
-                }];
+                let endpoint = client.endpoints()[client.transport.preferred_endpoint()].clone();
+                let failures = vec![AttemptFailure::new(endpoint, problem.to_string())];
                 Error::Unavailable { failures }
             }
             Err(error) => error,

@@ -174,6 +174,7 @@ impl Client {
             attempt_timeout: self.attempt_timeout,
             shortest_attempt: Duration::ZERO,
             urgent: None,
+            diagnoses: Vec::new(),
             trace_parent: self.trace_parent,
         }
     }

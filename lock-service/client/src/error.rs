@@ -16,6 +16,7 @@ pub struct AttemptFailure {
     pub endpoint: Endpoint,
     /// What happened.
     pub reason: String,
+    pub(crate) is_rejected_token: bool,
 }
 
 impl fmt::Display for AttemptFailure {
@@ -36,11 +37,35 @@ impl fmt::Display for AttemptFailure {
 /// because programs that implement [`Exchange`](crate::Exchange) build a [`NoReply`](crate::NoReply) from its fields,
 /// so that a new field would break them.
 pub(crate) const CERTIFICATE_REJECTED: &str = "the node's certificate is not accepted";
+/// A part of [`AttemptFailure::reason`] if a gateway rejects the client's certificate. It is text for the same reason.
+pub(crate) const CLIENT_CERTIFICATE_REJECTED: &str =
+    "; it needs a client certificate that it accepts";
 
 impl AttemptFailure {
+    pub(crate) fn new(endpoint: Endpoint, reason: String) -> Self {
+        Self {
+            endpoint,
+            reason,
+            is_rejected_token: false,
+        }
+    }
+
+    pub(crate) fn is_rejected_credential(&self) -> bool {
+        self.is_rejected_token
+            || self.is_rejected_certificate()
+            || self.reason.contains(CLIENT_CERTIFICATE_REJECTED)
+    }
+
     pub(crate) fn is_rejected_certificate(&self) -> bool {
         self.reason.starts_with(CERTIFICATE_REJECTED)
     }
+}
+
+pub(crate) fn rejects_token(problem: &Problem) -> bool {
+    matches!(
+        problem.code,
+        ErrorCode::Unauthenticated | ErrorCode::Forbidden
+    )
 }
 
 pub(crate) fn join_failures(failures: &[AttemptFailure]) -> String {
@@ -55,7 +80,8 @@ pub enum Loss {
     /// No renewal was confirmed before the local deadline. Nobody else can get the lock until the stop time has passed.
     /// The cluster may count the lock as held for a while longer.
     NotRenewed {
-        /// The error of the last renewal that failed.
+        /// The cause in words, with the error of the last renewal if that explains it. For the cause as a value, call
+        /// [`LockGuard::loss_cause`](crate::LockGuard::loss_cause).
         last_failure: Option<String>,
     },
     /// The cluster reported that the lease has ended.
@@ -74,7 +100,7 @@ impl fmt::Display for Loss {
             Self::NotRenewed { last_failure } => {
                 f.write_str("no node confirmed a renewal before the local deadline")?;
                 let mut failure = last_failure.iter();
-                failure.try_for_each(|failure| write!(f, " ({failure})"))
+                failure.try_for_each(|failure| write!(f, ": {failure}"))
             }
             Self::LeaseEnded(problem) => write!(f, "the lease expired or was revoked ({problem})"),
             Self::HeldTooLong => f.write_str("it was held for longer than its maximum hold"),
@@ -185,6 +211,18 @@ impl Error {
         }
     }
 
+    /// Whether the call has failed because the access token or a certificate was rejected, on at least one of the nodes
+    /// that it tried.
+    pub fn is_rejected_credential(&self) -> bool {
+        match self {
+            Self::Refused { problem } => rejects_token(problem),
+            Self::Unavailable { failures } | Self::Unknown { failures, .. } => {
+                failures.iter().any(AttemptFailure::is_rejected_credential)
+            }
+            _ => false,
+        }
+    }
+
     /// Whether the client rejected the certificates of all nodes that it tried. A retry would fail as well.
     pub fn is_rejected_certificate(&self) -> bool {
         match self {
@@ -203,10 +241,7 @@ mod tests {
     #[test]
     fn unavailable_names_each_endpoint() {
         let failures = ["http://a:7101", "http://[::1]:7203"]
-            .map(|endpoint| AttemptFailure {
-                endpoint: endpoint.parse().unwrap(),
-                reason: "gone".to_owned(),
-            })
+            .map(|endpoint| AttemptFailure::new(endpoint.parse().unwrap(), "gone".to_owned()))
             .to_vec();
         assert_eq!(
             Error::Unavailable { failures }.to_string(),

@@ -21,7 +21,7 @@ use crate::periods::{Hold, Wait};
 use crate::renewal::has_ended;
 use crate::retry::{Effect, Ids};
 use crate::transport::WireRequest;
-use crate::{BootTime, Error, HoldState, Loss};
+use crate::{BootTime, Error, HoldState, Loss, LossCause};
 
 /// A lease outlasts an outage of the whole cluster, so a result is worth sending for longer than a short TTL.
 const SHORTEST_FINISH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -217,6 +217,12 @@ impl LockGuard {
     /// Cancellation safe.
     pub async fn lost(&self) -> Loss {
         self.view.lost().await
+    }
+
+    /// Why the local deadline has passed without a confirmed renewal. `None` while the lock is held, and after any other
+    /// kind of loss.
+    pub fn loss_cause(&self) -> Option<LossCause> {
+        self.view.loss_cause()
     }
 
     /// Runs a future while the lock is held, and drops it if the lock is lost.

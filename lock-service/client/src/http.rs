@@ -32,7 +32,7 @@ use tower_http::decompression::{Decompression, DecompressionBody};
 use crate::access_token::{parse_token, read_token};
 use crate::ca_file::{CaFile, Trust};
 use crate::connector::{CONNECT_TIMEOUT, Connector};
-use crate::error::CERTIFICATE_REJECTED;
+use crate::error::{CERTIFICATE_REJECTED, CLIENT_CERTIFICATE_REJECTED};
 use crate::gateway::Gateway;
 use crate::renewal_thread::RenewalThread;
 use crate::transport::{Check, Exchange, NoReply, WireReply, WireRequest};
@@ -362,7 +362,7 @@ fn explain(cause: &(dyn std::error::Error + 'static)) -> String {
                 | AlertDescription::CertificateExpired,
             )),
             _,
-        ) => "; it needs a client certificate that it accepts",
+        ) => CLIENT_CERTIFICATE_REJECTED,
         (_, Some(answer)) if hyper::Error::is_parse(answer) => "; does it serve https, not http?",
         _ => "",
     };

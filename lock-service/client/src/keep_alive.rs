@@ -10,11 +10,12 @@ use tokio::sync::{SetOnce, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::client::whole_milliseconds;
+use crate::diagnosis::Diagnosis;
 use crate::local_deadline::{fits, smallest_ttl};
 use crate::renewal_loop::RenewalLoop;
 use crate::renewer::{LeaseState, NewLease, Renewer};
 use crate::session_grants::{Grant, SessionGrants, report_loss};
-use crate::{BootTime, Client, Clock, Error, Loss};
+use crate::{BootTime, Client, Clock, Error, Loss, LossCause};
 
 /// Whether a lock is held, as far as its holder knows.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,6 +38,7 @@ pub(crate) struct KeepAlive {
     pub(crate) ttl: Duration,
     pub(crate) stop_time: Duration,
     state: watch::Receiver<LeaseState>,
+    diagnosis: Arc<Mutex<Diagnosis>>,
     pub(crate) renewal_loop: RenewalLoop,
     pub(crate) owner: Option<Owner>,
     grants: Arc<Mutex<SessionGrants>>,
@@ -61,6 +63,7 @@ impl KeepAlive {
             ttl: lease.ttl,
             stop_time: lease.stop_time,
             state: renewer.state.subscribe(),
+            diagnosis: Arc::clone(&renewer.diagnosis),
             renewal_loop,
             revoke_on_drop: AtomicBool::new(lease.is_explicit),
             is_explicit: lease.is_explicit,
@@ -84,6 +87,7 @@ impl KeepAlive {
         View {
             clock: Arc::clone(&self.client.transport.clock),
             state: self.state.clone(),
+            diagnosis: Arc::clone(&self.diagnosis),
             stopped: self.stopped.clone(),
             loss: Arc::default(),
             maximum_end: None,
@@ -144,6 +148,7 @@ pub(crate) fn revoke_in_background(client: &Client, lease: &LeaseSecret, ttl: Du
 pub(crate) struct View {
     clock: Arc<dyn Clock>,
     state: watch::Receiver<LeaseState>,
+    diagnosis: Arc<Mutex<Diagnosis>>,
     stopped: CancellationToken,
     /// The loss of this holder's locks, while the lease may live on.
     loss: Arc<SetOnce<Loss>>,
@@ -183,7 +188,14 @@ impl View {
         if now < deadline {
             Ok(self.maximum_end.map_or(deadline, |end| end.min(deadline)))
         } else {
-            Err(Loss::NotRenewed { last_failure: None })
+            Err(self.diagnosis.lock().conclude(now))
+        }
+    }
+
+    pub(crate) fn loss_cause(&self) -> Option<LossCause> {
+        match self.check() {
+            Err(Loss::NotRenewed { .. }) => self.diagnosis.lock().cause(),
+            _ => None,
         }
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lock_api::{FencingToken, LockName};
 
-use crate::Error;
+use crate::{Error, LossCause};
 
 pub(crate) type Observer = Box<dyn Fn(&LockObservation<'_>) + Send + Sync>;
 
@@ -22,6 +22,8 @@ pub struct LockObservation<'a> {
     pub duration: Duration,
     /// The reason for `Failed` and `Lost`. It is `None` if the program has dropped the waiting future.
     pub error: Option<&'a Error>,
+    /// For `Lost`: see [`LockGuard::loss_cause`](crate::LockGuard::loss_cause).
+    pub loss_cause: Option<LossCause>,
 }
 
 /// Each `Waiting` is followed by one `Acquired` or `Failed`, and each `Acquired` by one `Released` or `Lost`.

@@ -19,6 +19,8 @@ struct Period {
     client: Client,
     locks: Vec<LockName>,
     token: Option<FencingToken>,
+    /// Set for a hold.
+    view: Option<View>,
     began: BootTime,
     span: Span,
 }
@@ -31,6 +33,7 @@ impl Period {
             token: self.token,
             duration: self.client.now().saturating_since(self.began),
             error,
+            loss_cause: error.and(self.view.as_ref()).and_then(View::loss_cause),
         };
         for observer in self.client.observers.iter() {
             if catch_unwind(AssertUnwindSafe(|| observer(&observation))).is_err() {
@@ -73,6 +76,7 @@ impl Wait {
             client: client.clone(),
             locks,
             token: None,
+            view: None,
             began: client.now(),
             span,
         };
@@ -114,6 +118,7 @@ impl Wait {
             client: client.clone(),
             locks: locks.clone(),
             token: Some(token),
+            view: Some(view.clone()),
             began: client.now(),
             span,
         })));

@@ -9,9 +9,10 @@ use lock_api::{
 };
 use parking_lot::Mutex;
 
+use crate::diagnosis::{Diagnosis, RenewalFailure};
 use crate::retry::{Call, Effect, Ids};
 use crate::transport::{Transport, WireRequest};
-use crate::{BootTime, Error};
+use crate::{AttemptFailure, BootTime, Error};
 
 /// A renewal that the cluster has confirmed.
 #[derive(Debug, Clone)]
@@ -29,7 +30,9 @@ pub(crate) enum RenewalResult {
     Renewed(Renewed),
     Ended(Box<Problem>),
     /// It is worth trying again.
-    Failed(String),
+    Failed(RenewalFailure),
+    /// The same, if no node has given a final response. See [`RenewalCall::diagnoses`].
+    Unanswered,
 }
 
 impl RenewalResult {
@@ -37,7 +40,7 @@ impl RenewalResult {
         if has_ended(&problem) {
             Self::Ended(problem)
         } else {
-            Self::Failed(problem.to_string())
+            Self::Failed(RenewalFailure::of_problem(&problem))
         }
     }
 }
@@ -52,6 +55,8 @@ pub(crate) struct RenewalCall {
     /// See [`Call::urgent`].
     pub(crate) urgent: Option<BootTime>,
     pub(crate) trace_parent: Option<TraceParent>,
+    /// These learn of each failed attempt, because a call that the local deadline cuts off returns no error.
+    pub(crate) diagnoses: Vec<Arc<Mutex<Diagnosis>>>,
 }
 
 impl RenewalCall {
@@ -114,9 +119,9 @@ impl RenewalCall {
                     };
                     RenewalResult::Renewed(Renewed { response, sent })
                 }
-                (None, _) => {
-                    RenewalResult::Failed("the response belongs to another request".to_owned())
-                }
+                (None, _) => RenewalResult::Failed(RenewalFailure::other(
+                    "the response belongs to another request".to_owned(),
+                )),
             },
         );
         Ok(results.collect())
@@ -132,6 +137,11 @@ impl RenewalCall {
             trace_parent: self.trace_parent,
             ..WireRequest::post(path::RENEW, body)?
         };
+        let on_failure = |failures: &[AttemptFailure]| {
+            for diagnosis in &self.diagnoses {
+                diagnosis.lock().record_failed_attempt(failures);
+            }
+        };
         let mut call = Call::new(
             &self.transport,
             request,
@@ -140,6 +150,7 @@ impl RenewalCall {
             self.request_timeout,
         );
         (call.shortest_attempt, call.urgent) = (self.shortest_attempt, self.urgent);
+        call.on_failure = Some(&on_failure);
         call.finish(self.attempt_timeout, &[], belongs).await
     }
 }

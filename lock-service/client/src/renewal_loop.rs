@@ -15,6 +15,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::sync::oneshot;
 
+use crate::diagnosis::RenewalFailure;
 use crate::renewal::RenewalResult;
 use crate::renewal_thread::RenewalThread;
 use crate::renewer::Renewer;
@@ -269,8 +270,11 @@ impl Task {
     fn handle_time(&mut self) {
         let now = self.transport.clock.now();
         for (_, lease) in self.leases.extract_if(.., |_, lease| !lease.is_needed(now)) {
-            lease.end(&self.transport);
+            lease.end(now);
         }
+        self.leases
+            .values_mut()
+            .for_each(|lease| lease.record_run(now));
         let is_over =
             |(time, sender): &mut (_, oneshot::Sender<()>)| *time <= now || sender.is_closed();
         for (_, sender) in self.sleepers.extract_if(.., is_over) {
@@ -315,7 +319,14 @@ impl Task {
             if error.code() == Some(&ErrorCode::InvalidRequest) && ids.len() > 1 {
                 self.halve_batch(&ids);
             }
-            vec![RenewalResult::Failed(error.to_string()); ids.len()]
+            let result = match error {
+                Error::Unavailable { .. } | Error::Unknown { .. } => RenewalResult::Unanswered,
+                Error::Refused { problem } => {
+                    RenewalResult::Failed(RenewalFailure::of_problem(&problem))
+                }
+                error => RenewalResult::Failed(RenewalFailure::other(error.to_string())),
+            };
+            vec![result; ids.len()]
         });
         for (id, result) in ids.into_iter().zip(results) {
             let Some(lease) = self.leases.get_mut(&id) else {

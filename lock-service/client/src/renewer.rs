@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::connector::CONNECT_TIMEOUT;
-use crate::error::join_failures;
+use crate::diagnosis::Diagnosis;
 use crate::local_deadline::local_deadline;
 use crate::renewal::{RenewalCall, RenewalResult, has_ended};
 use crate::retry::SLOW_ATTEMPT;
@@ -19,6 +19,8 @@ use crate::{BootTime, Error, Loss, Renewed};
 
 /// About how many bytes a lock takes in the answer to a renewal, besides its name.
 const BYTES_PER_LOCK: usize = 64;
+/// While a request runs, the loop wakes this often in a TTL. Otherwise a pause would look like a slow response.
+const WAKES_PER_TTL: u32 = 8;
 
 #[derive(Debug, Clone)]
 pub(crate) struct LiveLease {
@@ -59,6 +61,7 @@ pub(crate) struct Renewer {
     /// How much room its locks need in the next answer. For a session, whose locks come and go, this is an estimate.
     pub(crate) held_bytes: usize,
     secret: LeaseSecret,
+    ttl: Duration,
     stop_time: Duration,
     attempt_timeout: Duration,
     request_timeout: Duration,
@@ -67,7 +70,11 @@ pub(crate) struct Renewer {
     /// When the next renewal is due. `None` while a request runs, unless somebody has asked for a later renewal.
     renew_at: Option<BootTime>,
     is_in_request: bool,
-    last_failure: Option<String>,
+    /// When the loop has last looked at this lease.
+    last_run: BootTime,
+    /// Whether a request has failed since the last confirmed renewal.
+    has_failed: bool,
+    pub(crate) diagnosis: Arc<Mutex<Diagnosis>>,
     pub(crate) state: watch::Sender<LeaseState>,
     pub(crate) grants: Arc<Mutex<SessionGrants>>,
     pub(crate) position: Arc<Mutex<Position>>,
@@ -81,18 +88,22 @@ impl Renewer {
         let (sent, ttl) = (lease.sent, lease.ttl);
         let deadline = local_deadline(sent, ttl, lease.stop_time);
         let live = LiveLease { deadline, sent };
+        let renew_at = sent + renewal_period(ttl, lease.renew_after_ms);
         let mut renewer = Self {
             id: lease.secret.id(),
             ttl_class: ttl.as_millis().checked_ilog2(),
             held_bytes: held_bytes(&lease.holds),
             secret: lease.secret.clone(),
+            ttl,
             stop_time: lease.stop_time,
             attempt_timeout: (ttl / 6).min(call.attempt_timeout),
             request_timeout: call.request_timeout,
             holds: lease.holds.clone(),
-            renew_at: Some(sent + renewal_period(ttl, lease.renew_after_ms)),
+            renew_at: Some(renew_at),
             is_in_request: false,
-            last_failure: None,
+            last_run: sent,
+            has_failed: false,
+            diagnosis: Arc::new(Mutex::new(Diagnosis::new(ttl, renew_at))),
             state: watch::Sender::new(Ok(live.clone())),
             live,
             grants: Arc::default(),
@@ -103,8 +114,9 @@ impl Renewer {
         if !lease.is_fresh {
             Box::pin(renewer.renew_first(call, ttl)).await?;
         }
-        if clock.now() >= renewer.live.deadline {
-            return Err(Error::LostBeforeUse(renewer.not_renewed()));
+        let now = clock.now();
+        if now >= renewer.live.deadline {
+            return Err(Error::LostBeforeUse(renewer.not_renewed(now)));
         }
         Ok(renewer)
     }
@@ -116,6 +128,11 @@ impl Renewer {
         match call.renew_one(&self.secret, |it| it > last).await {
             Ok(renewed) => {
                 self.renew_at = None;
+                // The wait for the lock was no pause. But after this time, a running process would have given up.
+                let expected_at = renewed.sent + self.attempt_timeout.max(SLOW_ATTEMPT);
+                let mut diagnosis = Diagnosis::new(ttl, expected_at);
+                diagnosis.record_attempt();
+                *self.diagnosis.lock() = diagnosis;
                 self.confirm(renewed, call.transport.clock.now())
                     .map_err(Error::LostBeforeUse)
             }
@@ -145,8 +162,14 @@ impl Renewer {
 
     /// When the loop must next look at this lease.
     pub(crate) fn next_event(&self) -> BootTime {
-        let deadline = self.live.deadline;
-        self.due_at().map_or(deadline, |due| due.min(deadline))
+        let wake_at = self.last_run + self.ttl / WAKES_PER_TTL;
+        self.due_at().unwrap_or(wake_at).min(self.live.deadline)
+    }
+
+    /// Records that the loop runs, so that the diagnosis can measure how late it does.
+    pub(crate) fn record_run(&mut self, now: BootTime) {
+        self.last_run = now;
+        self.diagnosis.lock().record_run(now, self.next_event());
     }
 
     pub(crate) fn is_due(&self, now: BootTime) -> bool {
@@ -169,17 +192,10 @@ impl Renewer {
     }
 
     /// Ends a lease that is not needed any more, and reports the loss unless its holder has stopped it.
-    pub(crate) fn end(mut self, transport: &Transport) {
-        if self.stopped.is_cancelled() {
-            return;
+    pub(crate) fn end(self, now: BootTime) {
+        if !self.stopped.is_cancelled() {
+            self.report_loss(self.not_renewed(now));
         }
-        // A request that is cut off returns no error, but the nodes' failures say why it took so long.
-        let failures = transport.failures();
-        if self.is_in_request && !failures.is_empty() {
-            self.last_failure
-                .get_or_insert_with(|| join_failures(&failures));
-        }
-        self.report_loss(self.not_renewed());
     }
 
     /// Returns a future that renews these leases in one request.
@@ -196,9 +212,12 @@ impl Renewer {
             urgent: leases.iter().map(|it| it.live.deadline).min(),
             // Renewals do not belong to the caller's trace, because they may continue for days.
             trace_parent: None,
+            diagnoses: leases.iter().map(|it| Arc::clone(&it.diagnosis)).collect(),
         };
         for lease in leases {
             (lease.renew_at, lease.is_in_request) = (None, true);
+            lease.diagnosis.lock().record_attempt();
+            lease.record_run(now);
             let (shortest_attempt, request_timeout) = lease.timeouts(now);
             call.request_timeout = call.request_timeout.max(request_timeout);
             call.attempt_timeout = call.attempt_timeout.min(lease.attempt_timeout);
@@ -212,11 +231,11 @@ impl Renewer {
     fn timeouts(&self, now: BootTime) -> (Duration, Duration) {
         let left = self.live.deadline.saturating_since(now);
         // After a failed call, equally short attempts would time out again on a slow cluster. Three must still fit.
-        let longer = match self.last_failure {
-            Some(_) => SLOW_ATTEMPT.min(left / 3),
-            None => Duration::ZERO,
+        let longer = if self.has_failed {
+            SLOW_ATTEMPT.min(left / 3)
+        } else {
+            Duration::ZERO
         };
-        // The call usually ends before the local deadline, so that the loss can name a reason.
         let request_timeout = self.request_timeout.max(3 * longer).min(left);
         (longer, request_timeout)
     }
@@ -225,17 +244,27 @@ impl Renewer {
     pub(crate) fn handle_result(&mut self, result: RenewalResult, now: BootTime) -> bool {
         self.is_in_request = false;
         let confirmed = match result {
-            RenewalResult::Failed(reason) => {
-                self.last_failure = Some(reason);
-                self.renew_at.get_or_insert(now + self.attempt_timeout / 4);
+            RenewalResult::Failed(failure) => {
+                self.diagnosis.lock().record_failure(failure);
+                self.retry_soon(now);
+                Ok(())
+            }
+            RenewalResult::Unanswered => {
+                self.retry_soon(now);
                 Ok(())
             }
             // Once the deadline has passed the lease is lost, even if a confirmation arrives.
-            RenewalResult::Renewed(_) if now >= self.live.deadline => Err(self.not_renewed()),
+            RenewalResult::Renewed(_) if now >= self.live.deadline => Err(self.not_renewed(now)),
             RenewalResult::Renewed(renewed) => self.confirm(renewed, now),
             RenewalResult::Ended(problem) => Err(Loss::LeaseEnded(problem)),
         };
         confirmed.map_err(|loss| self.report_loss(loss)).is_ok()
+    }
+
+    fn retry_soon(&mut self, now: BootTime) {
+        self.has_failed = true;
+        self.renew_at.get_or_insert(now + self.attempt_timeout / 4);
+        self.record_run(now);
     }
 
     /// Moves the deadline after an executed renewal, unless the answer came too late.
@@ -252,12 +281,13 @@ impl Renewer {
         self.grants.lock().record_renewal(renewed);
         let deadline = local_deadline(sent, ttl, self.stop_time);
         if now >= deadline {
-            return Err(self.not_renewed());
+            return Err(self.not_renewed(now));
         }
         // The deadline can move back: a lease that the cluster has made anew may have a shorter TTL.
         self.live = LiveLease { deadline, sent };
         self.renew_at.get_or_insert(sent + period);
-        self.last_failure = None;
+        self.has_failed = false;
+        *self.diagnosis.lock() = Diagnosis::new(self.ttl, self.next_event().max(now));
         drop(self.state.send_replace(Ok(self.live.clone())));
         Ok(())
     }
@@ -267,10 +297,8 @@ impl Renewer {
         drop(self.state.send_replace(Err(loss)));
     }
 
-    fn not_renewed(&self) -> Loss {
-        Loss::NotRenewed {
-            last_failure: self.last_failure.clone(),
-        }
+    fn not_renewed(&self, now: BootTime) -> Loss {
+        self.diagnosis.lock().conclude(now)
     }
 }
 

@@ -18,6 +18,7 @@ use lock_api::{
 use tokio::sync::SemaphorePermit;
 use tower::retry::budget::Budget;
 
+use crate::error::rejects_token;
 use crate::transport::{Reply, Transport, WireRequest};
 use crate::{AttemptFailure, BootTime, Error};
 
@@ -152,6 +153,9 @@ pub(crate) struct WaitEnd<'a> {
     pub(crate) encode: &'a (dyn Fn(Duration) -> Result<WireRequest, Error> + Sync),
 }
 
+/// Is told the last failure of each endpoint whenever an attempt has failed. The newest comes last.
+pub(crate) type FailureObserver<'a> = &'a (dyn Fn(&[AttemptFailure]) + Sync);
+
 /// The state of one call across its attempts.
 pub(crate) struct Call<'a> {
     transport: &'a Arc<Transport>,
@@ -165,6 +169,7 @@ pub(crate) struct Call<'a> {
     /// When the most urgent lease of a renewal runs out of time. The backoff ends before it.
     pub(crate) urgent: Option<BootTime>,
     pub(crate) wait_end: Option<WaitEnd<'a>>,
+    pub(crate) on_failure: Option<FailureObserver<'a>>,
     is_shortened: bool,
     /// How long the call may take from its first attempt, in addition to its wait in a queue. The wait is only added
     /// once a node has answered.
@@ -206,6 +211,7 @@ struct Failure {
     of_cluster: bool,
     /// The pause that the server asked for.
     retry_after: Duration,
+    is_rejected_token: bool,
     reason: String,
 }
 
@@ -216,6 +222,7 @@ impl Failure {
             uncertain,
             of_cluster: false,
             retry_after: Duration::ZERO,
+            is_rejected_token: false,
             reason,
         }
     }
@@ -226,7 +233,7 @@ enum ReplyMeaning {
     Answered,
     Refused(Box<Problem>),
     /// The outcome is unknown, and repeating the request will not tell.
-    Undecidable(String),
+    Undecidable(Box<Problem>),
     Failed(Failure),
 }
 
@@ -249,6 +256,7 @@ impl<'a> Call<'a> {
             shortest_attempt: Duration::ZERO,
             urgent: None,
             wait_end: None,
+            on_failure: None,
             is_shortened: false,
             timeout,
             began: None,
@@ -413,10 +421,17 @@ impl<'a> Call<'a> {
                             }
                             ReplyMeaning::Refused(problem) => {
                                 self.record_answer(endpoint, sent);
+                                if rejects_token(&problem) {
+                                    self.record_reason(endpoint, problem.to_string(), true);
+                                }
                                 return Err(Error::Refused { problem });
                             }
-                            ReplyMeaning::Undecidable(reason) => {
-                                self.record_reason(endpoint, reason);
+                            ReplyMeaning::Undecidable(problem) => {
+                                self.record_reason(
+                                    endpoint,
+                                    problem.to_string(),
+                                    rejects_token(&problem),
+                                );
                                 self.record_effect(sent);
                                 return Err(self.give_up());
                             }
@@ -431,7 +446,10 @@ impl<'a> Call<'a> {
                             .iter()
                             .find(|it| is_cut_short && it.endpoint == *node);
                         let reason = earlier.map_or(no_reply.reason, |it| it.reason.clone());
-                        Failure::of_node(reason, no_reply.may_have_arrived)
+                        Failure {
+                            is_rejected_token: earlier.is_some_and(|it| it.is_rejected_token),
+                            ..Failure::of_node(reason, no_reply.may_have_arrived)
+                        }
                     }
                 };
                 // Otherwise try again, after a pause if all nodes have failed.
@@ -487,7 +505,10 @@ impl<'a> Call<'a> {
             return ReplyMeaning::Answered;
         }
         if problem.code == ErrorCode::Unauthenticated && self.token_may_be_accepted() {
-            return ReplyMeaning::Failed(Failure::of_node(problem.to_string(), false));
+            return ReplyMeaning::Failed(Failure {
+                is_rejected_token: true,
+                ..Failure::of_node(problem.to_string(), false)
+            });
         }
         let uncertain = problem.outcome == Outcome::Unknown && self.effect != Effect::Read;
         if problem.code == ErrorCode::DeadlineExceeded && limit >= NORMAL_ATTEMPT {
@@ -520,6 +541,7 @@ impl<'a> Call<'a> {
                 uncertain,
                 of_cluster,
                 retry_after,
+                is_rejected_token: false,
                 reason,
             });
         }
@@ -528,7 +550,7 @@ impl<'a> Call<'a> {
         // A rejection that did not pass through the log tells nothing about an earlier attempt.
         if uncertain || is_known || (self.uncertain_since.is_some() && !is_decision(&problem.code))
         {
-            return ReplyMeaning::Undecidable(problem.to_string());
+            return ReplyMeaning::Undecidable(Box::new(problem));
         }
         ReplyMeaning::Refused(Box::new(problem))
     }
@@ -571,7 +593,7 @@ impl<'a> Call<'a> {
         if !failure.of_cluster {
             self.transport.record_failure(endpoint, &reason);
         }
-        self.record_reason(endpoint, reason);
+        self.record_reason(endpoint, reason, failure.is_rejected_token);
         let count = self.transport.endpoints.len();
         let rejected = self
             .failures
@@ -642,10 +664,17 @@ impl<'a> Call<'a> {
     }
 
     /// Keeps the last failure of each endpoint.
-    fn record_reason(&mut self, endpoint: usize, reason: String) {
+    fn record_reason(&mut self, endpoint: usize, reason: String, is_rejected_token: bool) {
         let endpoint = self.transport.endpoints[endpoint].clone();
         self.failures.retain(|failure| failure.endpoint != endpoint);
-        self.failures.push(AttemptFailure { endpoint, reason });
+        self.failures.push(AttemptFailure {
+            endpoint,
+            reason,
+            is_rejected_token,
+        });
+        if let Some(on_failure) = self.on_failure {
+            on_failure(&self.failures);
+        }
     }
 
     fn give_up(&mut self) -> Error {

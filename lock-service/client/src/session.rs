@@ -14,7 +14,7 @@ use crate::keep_alive::{KeepAlive, View, check_ttl, revoke_in_background};
 use crate::renewer::{NewLease, is_fresh};
 use crate::retry::{Effect, Ids};
 use crate::transport::WireRequest;
-use crate::{BootTime, Client, Error, Loss};
+use crate::{BootTime, Client, Error, Loss, LossCause};
 
 /// Creates a lease secret: 128 bits from a cryptographic generator seeded by the operating system.
 pub(crate) fn new_lease_secret() -> LeaseSecret {
@@ -159,6 +159,12 @@ impl Session {
     /// Waits until the session is lost, and with it all its locks. Cancellation safe.
     pub async fn lost(&self) -> Loss {
         self.view.lost().await
+    }
+
+    /// Why the local deadline has passed without a confirmed renewal. `None` while the session is live, and after any
+    /// other kind of loss.
+    pub fn loss_cause(&self) -> Option<LossCause> {
+        self.view.loss_cause()
     }
 
     /// Ends the session. This releases all its locks, and ends all its waits. Its guards report a loss at once, and get no

@@ -377,9 +377,8 @@ impl Transport {
 
     pub(crate) fn failures(&self) -> Vec<AttemptFailure> {
         let nodes = self.nodes.lock();
-        let failures = nodes.failures().map(|(number, reason)| AttemptFailure {
-            endpoint: self.endpoints[number].clone(),
-            reason: reason.to_owned(),
+        let failures = nodes.failures().map(|(number, reason)| {
+            AttemptFailure::new(self.endpoints[number].clone(), reason.to_owned())
         });
         failures.collect()
     }
@@ -459,8 +458,7 @@ impl Transport {
             };
             self.record_failure(number, &reason);
             asked.push(number);
-            let endpoint = endpoint.clone();
-            failures.push(AttemptFailure { endpoint, reason });
+            failures.push(AttemptFailure::new(endpoint.clone(), reason));
         }
         Err(Error::Unavailable { failures })
     }

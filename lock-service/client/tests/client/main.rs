@@ -7,6 +7,7 @@ mod certificates;
 mod deadlines;
 mod fake_server;
 mod holding;
+mod loss_causes;
 mod one_holder;
 mod renewal_loop;
 mod retries;
