@@ -103,16 +103,14 @@ pub(crate) async fn acquire(
             () = record_reason(&held, reason) => None,
             signal = signals.next() => Some(signal),
         };
-        if signal.is_some() || !held.is_held() {
+        let lost = held
+            .check()
+            .err()
+            .map(|loss| Err(Error::LostBeforeUse(loss)));
+        if let Some(end) = signal.map(Ok).or(lost) {
             drop(held);
             client.settle(CANCEL_TIMEOUT).await;
-            let lost = || {
-                Failure::new(
-                    exit::NOT_ACQUIRED,
-                    "the lock was lost before it could be used",
-                )
-            };
-            return signal.map(signals::die_of).ok_or_else(lost);
+            return Ok(signals::die_of(end?));
         }
     }
     let (locks, ttl) = (held.holds().to_vec(), held.ttl());

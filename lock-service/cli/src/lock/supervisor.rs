@@ -72,8 +72,12 @@ pub(super) async fn run(
             }
         }
         Ok(None) => {
+            let why = held.check().err().map(|loss| format!(": {loss}"));
             revoke_lost_lease(client, held).await;
-            let message = "the lock was lost before the command could start; nothing was run";
+            let message = format!(
+                "the lock was lost before the command could start, so nothing was run{}",
+                why.unwrap_or_default()
+            );
             return Err(Failure::new(exit::NOT_ACQUIRED, message));
         }
         Err(error) => io::Error::other(format!("the watchdog did not start: {error}")),
@@ -555,7 +559,8 @@ impl Supervisor {
         if let Some(terminal) = &self.terminal {
             terminal.take_back();
         }
-        let lost = self.lost || !held.is_held();
+        let loss = held.check().err();
+        let lost = self.lost || loss.is_some();
         if let Some(why) = why_unfinished {
             job::note(&held, &why).await;
         }
@@ -587,8 +592,8 @@ impl Supervisor {
             }
             give_back(client, held, LockGuard::release).await;
         }
-        if lost && !self.lost {
-            say("LOCK LOST before the command exited");
+        if let Some(loss) = loss.filter(|_| !self.lost) {
+            say(format_args!("LOCK LOST before the command exited: {loss}"));
         }
         // Bash ends a script at Ctrl-C only if its child dies of the signal. flock(1) does, whatever its command does.
         let is_script_interrupted = self.signals.sender(libc::SIGINT) == Sender::Terminal
@@ -624,7 +629,7 @@ async fn revoke_lost_lease(client: &Client, held: LockGuard) {
         Ok(Ok(_)) => return,
         Ok(Err(error)) if error.code() == Some(&ErrorCode::LeaseNotFound) => return,
         Ok(Err(error)) => error.to_string(),
-        Err(_) => "the cluster is unreachable".to_owned(),
+        Err(_) => "no response in time".to_owned(),
     };
     say(format_args!(
         "cannot revoke the lost lease ({why}); it expires after its TTL"
