@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import subprocess
 import urllib.error
 import urllib.request
+from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
-from cluster import PATIENCE, Cluster, eventually, free_ports
+from cluster import PATIENCE, Cluster, eventually, free_ports, get
 
 FAIL = "exit 3"
 HANG = "sleep 600"
@@ -33,6 +36,16 @@ def status_of(url: str, timeout: float = PATIENCE) -> int | None:
         return error.code
     except OSError:
         return None
+
+
+def ask(url: str, method: str = "GET", headers: dict[str, str] | None = None) -> tuple[int, Any]:
+    """Returns the HTTP status and the JSON body."""
+    request = urllib.request.Request(url, method=method, headers=headers or {})
+    try:
+        with urllib.request.urlopen(request, timeout=PATIENCE) as response:
+            return response.status, json.load(response)
+    except urllib.error.HTTPError as error:
+        return error.code, json.load(error)
 
 
 def first_child(pid: int) -> int:
@@ -95,11 +108,28 @@ class Candidate:
     def is_leader(self) -> bool:
         return status_of(f"{self.url}/is-leader") == 200
 
+    def wait_for_log(self, words: str) -> None:
+        eventually(f"{self.name} logs: {words}", lambda: words in self.read("log"))
+
+    def scrape(self) -> str:
+        with urllib.request.urlopen(f"{self.url}/metrics", timeout=PATIENCE) as response:
+            return str(response.read().decode())
+
+    def metrics(self, name: str) -> dict[str, float]:
+        """The series of a metric that are not 0, by the value of their last label."""
+        lines = [it for it in self.scrape().splitlines() if it.startswith(f"palisade_sidecar_{name}{{")]
+        assert lines, f"there is no metric {name}"
+        series = {line.split('"')[-2]: float(line.split()[-1]) for line in lines}
+        return {label: value for label, value in series.items() if value}
+
+    def metric(self, name: str) -> float:
+        return sum(self.metrics(name).values())
+
 
 class Election:
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, node_options: Sequence[str | Path] = ()) -> None:
         self.directory = directory
-        self.cluster = Cluster(1)
+        self.cluster = Cluster(1, options=node_options)
         self.candidates: list[Candidate] = []
 
     def add(self, *options: str, on_elected: str = "", on_lost: str = "", log: Path | None = None) -> Candidate:
@@ -121,6 +151,9 @@ class Election:
             return leaders if len(leaders) == 1 and leaders == owners else []
 
         return eventually("exactly one candidate leads and has the resource", find)[0]
+
+    def wait_for_standby(self) -> None:
+        eventually("a standby waits", lambda: get(f"{self.cluster.urls[0]}/v1/locks?name=app")["queue"])
 
     def close(self) -> None:
         for candidate in self.candidates:

@@ -14,11 +14,12 @@ use crate::duration;
 /// GET / returns {"name": ID}, like the Kubernetes leader-elector sidecar. GET /leader adds fencing token, value and
 /// age. GET /is-leader returns 200 with this candidate's fencing token, or 503. GET /events streams changes. The
 /// leader's own sidecar responds without asking the cluster, until its local deadline. The other sidecars ask the
-/// cluster, and return 503 if the cluster is unreachable.
+/// cluster, and return 503 if the cluster is unreachable or a credential is rejected. GET /metrics is for Prometheus.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-On SIGTERM and SIGINT the sidecar resigns and exits with status 0. If the process of --pid exits, it
-resigns and exits with status 70. The status is also 70 if the last --on-lost has not succeeded.
+On SIGUSR1 the sidecar resigns, and joins the end of the queue. On SIGTERM and SIGINT it resigns and
+exits with status 0. If the process of --pid exits, it resigns and exits with status 70. The status
+is also 70 if the last --on-lost has not succeeded.
 
 Commands run with `sh -c`. They get PALISADE_ELECTION, PALISADE_ID and PALISADE_FENCING_TOKEN.")]
 pub(crate) struct SidecarArguments {
@@ -97,6 +98,24 @@ pub(crate) struct SidecarArguments {
     /// The app's process. When it exits, the sidecar resigns and exits
     #[arg(long, value_name = "PID")]
     pub(crate) pid: Option<i32>,
+
+    /// Resign, and do not run for election, while the app has not sent GET /is-leader?poll for this long. Requests without
+    /// ?poll, such as those of a load balancer, do not count
+    #[arg(long, value_name = "DURATION", value_parser = parse_poll_timeout)]
+    pub(crate) poll_timeout: Option<Duration>,
+
+    /// Let POST /resign do what SIGUSR1 does. It is accepted only from a loopback address, and not from web pages. Do not
+    /// set this if a proxy, such as that of a service mesh, forwards other machines' requests to --http
+    #[arg(long)]
+    pub(crate) allow_resign: bool,
+}
+
+fn parse_poll_timeout(text: &str) -> Result<Duration, &'static str> {
+    let timeout = duration::parse(text)?;
+    if timeout < Duration::from_millis(100) {
+        return Err("expected at least 100ms");
+    }
+    Ok(timeout)
 }
 
 fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {

@@ -21,6 +21,7 @@ use tokio::task::JoinSet;
 use url::{Host, Position, Url};
 
 use super::arguments::SidecarArguments;
+use super::metrics;
 use crate::duration;
 use crate::exit::say;
 
@@ -70,6 +71,7 @@ impl Health {
                     bail!("--health-url {url}: expected http://HOST:PORT/PATH");
                 }
                 sender.send_replace(HealthState::Unhealthy);
+                metrics::set_app_healthy(false);
                 let interval = arguments.health_interval.unwrap_or(INTERVAL);
                 // Without --health-timeout, a given --health-interval is also the timeout.
                 let timeout = arguments.health_timeout.or(arguments.health_interval);
@@ -213,6 +215,7 @@ impl HttpCheck {
             reported = checked.err();
             if now == HealthState::Healthy || failures >= FAILURES_TO_BE_UNHEALTHY {
                 state.send_if_modified(|state| std::mem::replace(state, now) != now);
+                metrics::set_app_healthy(now == HealthState::Healthy);
             }
         }
     }

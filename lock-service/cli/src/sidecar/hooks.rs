@@ -8,6 +8,7 @@ use lock_client::{BootTime, FencingToken};
 use nix::unistd::{Pid, getpid};
 
 use super::arguments::SidecarArguments;
+use super::metrics::{self, Hook};
 use super::watchdog::{Plan, RETRY_INTERVAL, ROLE, Step, set_new_session};
 use crate::exit::say;
 use crate::process::watchdog::{self, Watchdog};
@@ -20,6 +21,7 @@ pub(super) struct Hooks {
     orphans: Option<(Vec<Pid>, BootTime)>,
     next_start: BootTime,
     has_given_up: bool,
+    is_failure_counted: bool,
     reached: Option<Step>,
     plan: Plan,
     environment: Vec<(&'static str, String)>,
@@ -33,6 +35,7 @@ impl Hooks {
             orphans: None,
             next_start: BootTime::now(),
             has_given_up: false,
+            is_failure_counted: false,
             reached: None,
             plan: Plan {
                 on_elected: arguments.on_elected.clone(),
@@ -143,9 +146,19 @@ impl Hooks {
                 self.replace_watchdog().await
             };
             if let Some(step) = step {
+                if matches!(step, Step::Failed | Step::GaveUp) {
+                    self.count_failure();
+                }
                 self.reached = Some(step);
                 return step;
             }
+        }
+    }
+
+    /// Counts that `--on-lost` has failed or hangs. It counts once, because the watchdog does not report its retries.
+    pub(super) fn count_failure(&mut self) {
+        if self.plan.on_lost.is_some() && !std::mem::replace(&mut self.is_failure_counted, true) {
+            metrics::count_hook_failure(Hook::Lost);
         }
     }
 

@@ -9,13 +9,15 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use lock_client::{
-    BootTime, CLOCK_RATE_DIFFERENCE_PERCENT, Election, FencingToken, Leadership, LockValue,
-    Observation, Owner,
+    BootTime, CLOCK_RATE_DIFFERENCE_PERCENT, Election, Error, FencingToken, Leadership, LockValue,
+    Loss, LossCause, Observation, Owner,
 };
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::arguments::SidecarArguments;
+use super::contact::Contact;
+use super::metrics;
 use crate::exit::say;
 
 /// How long a request of the app may wait for the cluster.
@@ -32,7 +34,7 @@ pub(super) enum Status {
     /// The cluster reports a leader with this candidate's id, but this candidate does not lead. Either another
     /// sidecar has the same id, or a hook is still running, or the cluster has not noticed the end of our leadership.
     SameId,
-    /// The cluster does not answer.
+    /// No read has succeeded in time. [`LeaderTracker::contact`] says why.
     Unknown,
 }
 
@@ -57,6 +59,8 @@ struct OwnLeadership {
     leadership: Leadership,
     since: BootTime,
     is_announced: bool,
+    /// It belongs to one leadership, so that a late request cannot end the next.
+    resignation: Arc<Notify>,
 }
 
 pub(super) struct LeaderTracker {
@@ -67,6 +71,8 @@ pub(super) struct LeaderTracker {
     ttl: Duration,
     own: Mutex<Option<OwnLeadership>>,
     newest: Mutex<Option<Observation>>,
+    /// The result of the last read. `None` until the first has ended.
+    contact: Mutex<Option<Contact>>,
     /// Held while asking the cluster, so that concurrent callers share one read.
     reading: tokio::sync::Mutex<()>,
     changed: Notify,
@@ -84,19 +90,33 @@ impl LeaderTracker {
             ttl: arguments.ttl,
             own: Mutex::new(None),
             newest: Mutex::new(None),
+            contact: Mutex::new(None),
             reading: tokio::sync::Mutex::new(()),
             changed: Notify::new(),
             published: watch::Sender::new(Status::Unknown),
         }
     }
 
-    /// Keeps the leadership, but does not report it before [`Self::announce`].
-    pub(super) fn hold(&self, leadership: Leadership) {
+    /// Keeps the leadership, but does not report it before [`Self::announce`]. The result is notified by
+    /// [`Self::request_resignation`].
+    pub(super) fn hold(&self, leadership: Leadership) -> Arc<Notify> {
+        let resignation = Arc::new(Notify::new());
         *self.own.lock() = Some(OwnLeadership {
             leadership,
             since: BootTime::now(),
             is_announced: false,
+            resignation: Arc::clone(&resignation),
         });
+        resignation
+    }
+
+    /// Asks the campaign to end the leadership, and returns its fencing token. A standby does nothing.
+    pub(super) fn request_resignation(&self) -> Option<FencingToken> {
+        let own = self.own.lock();
+        let own = own.as_ref()?;
+        let token = own.leadership.token().ok()?;
+        own.resignation.notify_one();
+        Some(token)
     }
 
     pub(super) fn announce(&self) {
@@ -120,9 +140,15 @@ impl LeaderTracker {
         own.leadership.token().ok()
     }
 
-    pub(super) fn holds_lock(&self) -> bool {
+    /// Why the lock of [`Self::hold`] is lost, if it is.
+    pub(super) fn loss(&self) -> Option<(Loss, Option<LossCause>)> {
         let own = self.own.lock();
-        own.as_ref().is_some_and(|own| own.leadership.is_leader())
+        let guard = own.as_ref()?.leadership.guard();
+        Some((guard.check().err()?, guard.loss_cause()))
+    }
+
+    pub(super) fn contact(&self) -> Option<Contact> {
+        self.contact.lock().clone()
     }
 
     /// Returns the known leader without asking the cluster. Ignores reads that were sent before `not_before`.
@@ -182,8 +208,19 @@ impl LeaderTracker {
         if self.newest.lock().as_ref().is_some_and(fresh) {
             return;
         }
-        if let Ok(found) = self.election.leader().await {
+        let read = self.election.leader().await;
+        self.record_contact(read.as_ref().err());
+        if let Ok(found) = read {
             self.record(found);
+        }
+    }
+
+    fn record_contact(&self, error: Option<&Error>) {
+        let contact = Contact::after(error);
+        let before = self.contact.lock().replace(contact.clone());
+        metrics::set_contact(&contact);
+        if let Some(news) = contact.news_since(before.as_ref()) {
+            say(news);
         }
     }
 
@@ -198,17 +235,13 @@ impl LeaderTracker {
 
     pub(super) async fn observe(self: Arc<Self>) {
         let mut observations = std::pin::pin!(self.election.observe(self.period));
-        let mut succeeded = true;
         // After an outage or a restart, our own old lease can look like another candidate with our id. Nobody renews
         // the old lease, so it ends after its TTL, or after two TTLs if the cluster gets a new leader meanwhile.
         let mut duplicate = DuplicateId::new(self.ttl * 2);
         while let Some(observation) = observations.next().await {
-            let had_succeeded = std::mem::replace(&mut succeeded, observation.is_ok());
+            self.record_contact(observation.as_ref().err());
             match observation {
                 Ok(found) => {
-                    if !had_succeeded {
-                        say("the cluster is reachable again");
-                    }
                     let leader = found.leader.as_ref();
                     let has_namesake = leader.is_some_and(|leader| {
                         leader.has_namesake && leader.id == Some(self.id.clone())
@@ -221,15 +254,8 @@ impl LeaderTracker {
                     }
                     self.record(found);
                 }
-                Err(error) => {
-                    // Leases do not expire during an outage, so start measuring the time again.
-                    duplicate.since = None;
-                    if had_succeeded {
-                        say(format_args!(
-                            "cannot determine the leader: {error}. Retrying."
-                        ));
-                    }
-                }
+                // Leases do not expire during an outage, so start measuring the time again.
+                Err(_) => duplicate.since = None,
             }
         }
     }
@@ -237,6 +263,7 @@ impl LeaderTracker {
     pub(super) async fn publish(self: Arc<Self>) {
         // Accept a read from two periods ago, so that one failed read does not make the leader unknown.
         let max_read_age = self.period * 2 + READ_LIMIT;
+        let mut newest_token = None;
         loop {
             let changed = self.changed.notified();
             let now = BootTime::now().elapsed_since_boot();
@@ -249,6 +276,11 @@ impl LeaderTracker {
                     say(format_args!(
                         "\"{name}\" is the leader, fencing token {token}"
                     ));
+                }
+                if let Status::Leader(leader) = &status
+                    && newest_token.replace(leader.token) != Some(leader.token)
+                {
+                    metrics::record_new_leader(leader.token);
                 }
                 self.published.send_replace(status);
             }

@@ -1,19 +1,23 @@
 //! `palisade sidecar`: takes part in an election on behalf of an app, and reports the leader over HTTP.
 //!
 //! This module campaigns and resigns. `leader` tracks who leads. `http`, `leader_file` and `on_leader` report the
-//! leader. `health` watches the app, and `hooks` and `watchdog` tell the app to begin and to stop leading.
-//! `patience` decides how long to keep the lock if the app does not stop.
+//! leader, and `contact` says why it is unknown. `health` and `polls` watch the app, and `hooks` and `watchdog` tell the
+//! app to begin and to stop leading. `patience` decides how long to keep the lock if the app does not stop.
 
 pub(crate) mod arguments;
 mod backoff;
+mod contact;
 mod health;
 mod hooks;
 mod http;
 mod leader;
 mod leader_file;
 mod leader_file_writer;
+mod metrics;
 mod on_leader;
 mod patience;
+mod polls;
+mod resignation;
 pub(crate) mod watchdog;
 
 use std::pin::pin;
@@ -29,13 +33,17 @@ use leader_file_writer::LeaderFileWriter;
 use lock_api::ErrorCode;
 use lock_client::{
     BootTime, Candidate, Client, Election, Error, FencingToken, HoldState, HoldWatch, Leadership,
-    Loss, fits, smallest_ttl,
+    Loss, LossCause, fits, smallest_ttl,
 };
 use patience::{Facts, Patience, patience};
+use polls::Polls;
+use resignation::Resignation;
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use self::arguments::SidecarArguments;
+use self::metrics::Hook;
 use self::watchdog::Step;
 use crate::exit::{Failure, Outcome, outside_limits, say};
 use crate::log;
@@ -90,6 +98,7 @@ struct Sidecar {
     candidate: Candidate,
     leader: Arc<LeaderTracker>,
     health: Health,
+    polls: Polls,
     signals: Signals,
     /// Delays the next campaign after a failed promotion, or after the watchdog was killed.
     backoff: Backoff,
@@ -112,6 +121,9 @@ impl Sidecar {
             ))
         })?;
         let signals = Signals::catch(&signals::END)?;
+        let resign_signal = Signals::catch(&[libc::SIGUSR1])?;
+        let metrics =
+            metrics::install(&arguments).map_err(Failure::cannot("set up the metrics"))?;
         let health = Health::start(&arguments).map_err(Failure::usage)?;
         let election = client.election(arguments.election.clone());
         let mut candidate = election.candidate(arguments.id.clone());
@@ -125,7 +137,15 @@ impl Sidecar {
         if let Ok(address) = listener.local_addr() {
             say(format_args!("serving http://{address}"));
         }
-        tasks.spawn(http::serve(listener, Arc::clone(&leader)));
+        let polls = Polls::start(arguments.poll_timeout, &mut tasks);
+        let shared = http::Shared {
+            leader: Arc::clone(&leader),
+            polls: polls.clone(),
+            metrics,
+            allows_resign: arguments.allow_resign,
+        };
+        tasks.spawn(http::serve(listener, shared));
+        tasks.spawn(resign_at_signal(resign_signal, Arc::clone(&leader)));
         tasks.spawn(Arc::clone(&leader).observe());
         tasks.spawn(Arc::clone(&leader).publish());
         let leader_file = arguments.leader_file.clone().map(LeaderFileWriter::start);
@@ -148,6 +168,7 @@ impl Sidecar {
             candidate,
             leader,
             health,
+            polls,
             signals,
             backoff: Backoff::default(),
             needs_clean_up: false,
@@ -192,7 +213,7 @@ impl Sidecar {
             clean_up_backoff.increase();
             let campaign = async {
                 sleep_until(first_campaign).await;
-                campaign_while_healthy(&self.candidate, &self.health).await
+                campaign_while_healthy(&self.candidate, &self.health, &self.polls).await
             };
             tokio::select! {
                 biased;
@@ -212,12 +233,13 @@ impl Sidecar {
 
     /// Leads once, from `--on-elected` to the end of `--on-lost`. Returns the outcome if the sidecar must end.
     async fn lead(&mut self, leadership: Leadership) -> Option<Outcome> {
+        metrics::count_election();
         let token = leadership.guard().token_unchecked();
         let (hold, hold_while_stopping) = (leadership.guard().watch(), leadership.guard().watch());
         let deadline = match leadership.guard().check() {
             Ok(deadline) => deadline,
             Err(loss) => {
-                say(format_args!("LEADERSHIP LOST: {loss}"));
+                report_loss(&loss, leadership.guard().loss_cause());
                 self.resign(leadership).await;
                 return None;
             }
@@ -230,12 +252,14 @@ impl Sidecar {
             }
         };
         self.last_token = Some(token);
-        self.leader.hold(leadership);
+        let request = self.leader.hold(leadership);
         if !self.arguments.strict_hooks || self.arguments.on_elected.is_none() {
             self.leader.announce();
         }
         say(format_args!("elected, fencing token {token}"));
-        let next = self.wait_for_end_of_leadership(hold, &mut hooks).await;
+        let next = self
+            .wait_for_end_of_leadership(hold, &mut hooks, &request)
+            .await;
         if matches!(next, Next::BackOff) {
             self.backoff.increase();
         } else {
@@ -248,19 +272,24 @@ impl Sidecar {
         self.step_down(hooks, hold_while_stopping, end).await
     }
 
-    async fn wait_for_end_of_leadership(&mut self, mut hold: HoldWatch, hooks: &mut Hooks) -> Next {
+    async fn wait_for_end_of_leadership(
+        &mut self,
+        mut hold: HoldWatch,
+        hooks: &mut Hooks,
+        request: &Notify,
+    ) -> Next {
         // The client's own maximum hold would release the lock after the stop time, even while a hook still runs.
         let maximum_hold = self.arguments.maximum_hold.unwrap_or(Duration::MAX);
         let mut is_promoting = self.arguments.on_elected.is_some();
         let mut maximum_end = pin!(sleep(maximum_hold));
-        loop {
+        let resignation = loop {
             tokio::select! {
                 biased;
                 state = hold.next() => match state {
                     HoldState::Held { deadline } => hooks.set_deadline(deadline),
                     HoldState::Lost(loss) => {
                         hooks.set_deadline(BootTime::now());
-                        say(format_args!("LEADERSHIP LOST: {loss}"));
+                        report_loss(&loss, self.leader.loss().and_then(|(_, cause)| cause));
                         return Next::Campaign;
                     }
                 },
@@ -270,28 +299,29 @@ impl Sidecar {
                         self.leader.announce();
                         continue;
                     }
-                    if !self.leader.holds_lock() {
+                    if let Some((loss, cause)) = self.leader.loss() {
                         // The watchdog has noticed the deadline before this process did.
-                        say("LEADERSHIP LOST: the local deadline has passed");
+                        report_loss(&loss, cause);
                         return Next::Campaign;
                     }
                     if step.is_some() && is_promoting {
-                        say("--on-elected has not succeeded: resigning");
-                    } else {
-                        say("the watchdog has exited: resigning");
+                        metrics::count_hook_failure(Hook::Elected);
+                        break Resignation::PromotionFailed;
                     }
-                    return Next::BackOff;
+                    break Resignation::WatchdogExited;
                 }
                 end = wait_for_end(&mut self.signals, &self.health) => return Next::Exit(end),
-                () = self.health.wait_until_unhealthy() => {
-                    say("the app fails its health check: resigning");
-                    return Next::Campaign;
-                }
-                () = &mut maximum_end => {
-                    say("this candidate has been the leader for --maximum-hold: resigning");
-                    return Next::Campaign;
-                }
+                () = self.health.wait_until_unhealthy() => break Resignation::Unhealthy,
+                () = self.polls.wait_until_silent() => break Resignation::NotPolled,
+                () = &mut maximum_end => break Resignation::MaximumHold,
+                () = request.notified() => break Resignation::Requested,
             }
+        };
+        say(format_args!("{resignation}: resigning"));
+        metrics::count_resignation(resignation);
+        match resignation {
+            Resignation::PromotionFailed | Resignation::WatchdogExited => Next::BackOff,
+            _ => Next::Campaign,
         }
     }
 
@@ -307,6 +337,7 @@ impl Sidecar {
         let mut leadership = self.leader.step_down();
         let mut has_stopped = self.stop_app(&mut hooks, hold, &mut end).await;
         if has_stopped != Some(true) {
+            hooks.count_failure();
             say(
                 "giving up the lock, although the app has not been stopped. If it still runs, it is active beside the next leader",
             );
@@ -418,6 +449,20 @@ enum Next {
     Exit(Outcome),
 }
 
+fn report_loss(loss: &Loss, cause: Option<LossCause>) {
+    say(format_args!("LEADERSHIP LOST: {loss}"));
+    metrics::count_loss(cause);
+}
+
+async fn resign_at_signal(mut signal: Signals, leader: Arc<LeaderTracker>) {
+    loop {
+        signal.next().await;
+        if leader.request_resignation().is_none() {
+            say("ignoring SIGUSR1: this candidate is not the leader");
+        }
+    }
+}
+
 fn app_not_stopped() -> Failure {
     let message = "the app was not stopped, and may still act as the leader: check this machine. \
                    --on-lost must exit with 0 if there is nothing to stop";
@@ -453,6 +498,7 @@ fn explain_rejection(error: Error, ttl: Duration) -> Failure {
 async fn campaign_while_healthy(
     candidate: &Candidate,
     health: &Health,
+    polls: &Polls,
 ) -> Result<Leadership, lock_client::Error> {
     loop {
         let is_healthy = health.wait_for(HealthState::Healthy);
@@ -460,9 +506,17 @@ async fn campaign_while_healthy(
             say("not campaigning until the app passes its health check");
             health.wait_for(HealthState::Healthy).await;
         }
+        if timeout(REPORTED_AFTER, polls.wait_until_polled())
+            .await
+            .is_err()
+        {
+            say("not campaigning until the app sends GET /is-leader?poll");
+            polls.wait_until_polled().await;
+        }
         tokio::select! {
             biased;
             () = health.wait_until_unhealthy() => {}
+            () = polls.wait_until_silent() => {}
             leadership = candidate.campaign() => return leadership,
         }
     }

@@ -7,6 +7,7 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 
 use super::leader::Status;
+use super::metrics::{self, Hook};
 use crate::exit::say;
 use crate::process::shell_hook::shell;
 
@@ -39,10 +40,11 @@ pub(super) async fn run(
             ];
             let mut hook = Command::from(shell(&command));
             match hook.envs(environment).process_group(0).status().await {
-                Ok(status) if status.success() => {}
+                Ok(status) if status.success() => continue,
                 Ok(status) => say(format_args!("--on-leader failed ({status})")),
                 Err(error) => say(format_args!("cannot run --on-leader: {error}")),
             }
+            metrics::count_hook_failure(Hook::Leader);
         }
     }
 }
