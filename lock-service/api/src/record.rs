@@ -160,7 +160,7 @@ pub struct Coverage {
     pub since_unix_ms: u64,
     /// The end of the range, in milliseconds since 1970.
     pub until_unix_ms: u64,
-    /// The parts of the range in which spans may be missing, oldest first.
+    /// The gaps from the start of the range on, oldest first. A gap after the range can hide a span that began within it.
     pub gaps: Vec<Gap>,
     /// The stalls of all nodes that responded, oldest first.
     pub stalls: Vec<Stall>,

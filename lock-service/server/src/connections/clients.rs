@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 use itertools::Itertools;
 use lock_api::{ClientView, ErrorCode, Principal};
 use parking_lot::Mutex;
+use raft_core::simulated_host::spawn_blocking;
 use serde::{Deserialize, Serialize};
+use tokio::task::JoinError;
 
 use crate::cluster_clock::unix_ms;
 use crate::telemetry::log_limit::LogLimit;
@@ -48,7 +50,7 @@ struct Identity {
 
 type SharedCounts = Arc<Mutex<Counts>>;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Counts {
     requests: u64,
     errors: BTreeMap<String, u64>,
@@ -77,24 +79,32 @@ impl Clients {
     }
 
     /// If there are too many clients, lists those with the latest errors.
-    pub fn list(&self) -> ClientList {
-        let oldest_ms = unix_ms().saturating_sub(LISTED_MS);
-        let view = |(identity, shared): (&Arc<Identity>, &SharedCounts)| {
-            let counts = shared.lock();
-            ClientView {
-                address: identity.address.to_string(),
-                protocol: identity.protocol.to_owned(),
-                access_token: identity.access_token.clone(),
-                library: String::from_utf8_lossy(&identity.library).into_owned(),
-                nodes: Vec::new(),
-                connections: Arc::strong_count(shared) as u64 - 1,
-                requests: counts.requests,
-                errors: counts.errors.clone(),
-                last_seen_unix_ms: counts.last_seen_unix_ms,
-                last_error_unix_ms: counts.last_error_unix_ms,
-            }
+    pub async fn list(self: &Arc<Self>) -> Result<ClientList, JoinError> {
+        let clients = self.clone();
+        spawn_blocking(move || clients.list_now()).await
+    }
+
+    fn list_now(&self) -> ClientList {
+        let copy = |(identity, counts): (&Arc<Identity>, &SharedCounts)| {
+            let connections = Arc::strong_count(counts) as u64 - 1;
+            (identity.clone(), connections, counts.lock().clone())
         };
-        let mut clients = self.known.lock().counts.iter().map(view).collect_vec();
+        // New connections wait for this lock, so nothing is formatted under it.
+        let copies = self.known.lock().counts.iter().map(copy).collect_vec();
+        let oldest_ms = unix_ms().saturating_sub(LISTED_MS);
+        let view = |(identity, connections, counts): (Arc<Identity>, u64, Counts)| ClientView {
+            address: identity.address.to_string(),
+            protocol: identity.protocol.to_owned(),
+            access_token: identity.access_token.clone(),
+            library: String::from_utf8_lossy(&identity.library).into_owned(),
+            nodes: Vec::new(),
+            connections,
+            requests: counts.requests,
+            errors: counts.errors,
+            last_seen_unix_ms: counts.last_seen_unix_ms,
+            last_error_unix_ms: counts.last_error_unix_ms,
+        };
+        let mut clients = copies.into_iter().map(view).collect_vec();
         clients.retain(|it| it.connections > 0 || it.last_seen_unix_ms >= oldest_ms);
         clients.sort_by_key(|it| std::cmp::Reverse((it.last_error_unix_ms, it.last_seen_unix_ms)));
         let has_more = clients.len() > MAX_LISTED;
@@ -238,7 +248,7 @@ mod tests {
         proxy.record_error(&ErrorCode::Forbidden, "");
         proxy.count_request(None, b"b/2");
         proxy.record_error(&ErrorCode::StillWaiting, "");
-        let listed = clients.list().clients;
+        let listed = clients.list_now().clients;
         let seen = listed
             .iter()
             .map(|it| (&*it.library, it.connections, it.errors.len()));

@@ -25,7 +25,7 @@ pub struct Progress {
     pub cluster_id: String,
     /// All spans up to here are recorded, or are in a gap.
     pub last: Point,
-    /// Nothing that ended before this date is still to be recorded.
+    /// The date of the last entry, or the end of the last gap.
     pub complete_ms: u64,
     /// When this was written.
     pub written_ms: u64,
@@ -46,6 +46,7 @@ pub struct Present {
     pub position: Position,
     pub unix_ms: u64,
     pub has_caught_up: bool,
+    pub is_stopping: bool,
 }
 
 impl Journal {
@@ -87,7 +88,8 @@ impl Journal {
         }
         // A snapshot may have come after the last entry.
         self.skip_to(present.position, &reason);
-        if present.has_caught_up {
+        // Without a gap, nothing is known of the time after the last entry: the node may be cut off.
+        if present.has_caught_up && self.progress.open_gap.is_some() {
             self.complete_until(present.unix_ms);
         }
         self.progress.written_ms = present.unix_ms;
@@ -179,14 +181,13 @@ impl Notes {
         self.stalls.sort_by_key(|stall| stall.began_unix_ms);
     }
 
-    /// The parts of the gaps that are within a range.
-    pub fn gaps_within(&self, since_ms: u64, until_ms: u64) -> Vec<Gap> {
-        let cut = self.gaps.iter().map(|gap| Gap {
-            reason: gap.reason.clone(),
+    /// The gaps from a date on. A gap after a range of time can hide a hold that began within that range.
+    pub fn gaps_since(&self, since_ms: u64) -> Vec<Gap> {
+        let later = self.gaps.iter().filter(|gap| gap.ended_unix_ms >= since_ms);
+        let cut = |gap: &Gap| Gap {
             began_unix_ms: gap.began_unix_ms.max(since_ms),
-            ended_unix_ms: gap.ended_unix_ms.min(until_ms),
-        });
-        cut.filter(|gap| gap.began_unix_ms <= gap.ended_unix_ms)
-            .collect()
+            ..gap.clone()
+        };
+        later.map(cut).collect()
     }
 }

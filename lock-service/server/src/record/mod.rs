@@ -55,8 +55,9 @@ use crate::throttle::Throttles;
 
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// If the last entry was applied this much later than expected, the node may be catching up.
-const LATE_ENTRY_MS: i64 = 1_000;
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+const LATE_ENTRY_MS: i64 = 250;
+/// In a longer catch-up, the inbox overflows anyway.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(7);
 /// If no write has ended for this long, the disk hangs.
 const HUNG_WRITE_MS: u64 = 10_000;
 const LAST_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -87,7 +88,7 @@ struct LastWrite {
     offset: Option<i64>,
 }
 
-/// The result of a search, with the gaps in its range of time.
+/// The result of a search, with the gaps that can affect it.
 #[derive(Serialize, Deserialize)]
 pub struct Searched<Found> {
     pub found: Found,
@@ -124,14 +125,17 @@ impl Record {
 
     /// Writes what is left, unless the disk hangs.
     pub async fn finish(self: &Arc<Self>) {
-        if timeout(LAST_WRITE_TIMEOUT, self.write_now()).await.is_err() {
+        if timeout(LAST_WRITE_TIMEOUT, self.write_now(true))
+            .await
+            .is_err()
+        {
             tracing::warn!("the end of the record of holds was not written in time");
         }
     }
 
     async fn keep_writing(self: &Arc<Self>) {
         loop {
-            self.write_now().await;
+            self.write_now(false).await;
             sleep(WRITE_INTERVAL).await;
             let offset = self.last_write.lock().offset;
             let seen = self
@@ -152,16 +156,17 @@ impl Record {
         }
     }
 
-    async fn write_now(self: &Arc<Self>) {
+    async fn write_now(self: &Arc<Self>, is_stopping: bool) {
         let record = self.clone();
-        let written = spawn_blocking(move || drop(record.write(&mut record.writer.lock())));
+        let written =
+            spawn_blocking(move || drop(record.write(&mut record.writer.lock(), is_stopping)));
         if let Err(error) = written.await {
             tracing::error!(%error, "writing the record of holds has failed; this is a bug");
         }
     }
 
     /// Writes all that this node has applied. Returns the lock table and the date at that point. Blocking.
-    fn write(&self, writer: &mut Writer) -> (LockTable, u64) {
+    fn write(&self, writer: &mut Writer, is_stopping: bool) -> (LockTable, u64) {
         let has_caught_up = self.caught_up.is_cancelled();
         let (table, batch) = self
             .node
@@ -170,19 +175,25 @@ impl Record {
             position: table.last_position(),
             unix_ms: unix_ms(),
             has_caught_up,
+            is_stopping,
         };
-        let stalls = std::mem::take(&mut *self.unwritten_stalls.lock());
+        let stalls = self.unwritten_stalls.lock().clone();
         let reserved_bytes = self
             .floor_bytes
             .saturating_mul(2)
             .saturating_add(table.memory_bytes());
-        writer.write(batch, stalls, present, reserved_bytes);
+        writer.write(batch, &stalls, present, reserved_bytes);
         let offset = writer.read(|_, journal| Ok(journal.calendar.offset()));
-        *self.last_write.lock() = LastWrite {
+        let mut last_write = self.last_write.lock();
+        if !writer.has_failed() {
+            self.unwritten_stalls.lock().drain(..stalls.len());
+        }
+        *last_write = LastWrite {
             unix_ms: present.unix_ms,
             notes: writer.notes(present.unix_ms),
             offset: offset.and_then(Result::ok).flatten(),
         };
+        drop(last_write);
         #[expect(clippy::cast_precision_loss, reason = "exact below 2^53")]
         gauge!(RECORD_BYTES).set(writer.bytes() as f64);
         (table, present.unix_ms)
@@ -276,7 +287,7 @@ impl Record {
         deadline: Instant,
     ) -> Result<Searched<S::Found>, Failure> {
         let mut writer = self.writer.try_lock_until(deadline).ok_or_else(too_slow)?;
-        let (table, now_ms) = self.write(&mut writer);
+        let (table, now_ms) = self.write(&mut writer, false);
         let found = writer.read(|store, journal| {
             let mut calendar = journal.calendar.clone();
             if calendar.offset().is_none() {
@@ -294,12 +305,9 @@ impl Record {
             let detail = "this node cannot read its record; see its log, or ask another node";
             return Err(unavailable(ErrorCode::Overloaded, detail));
         };
-        let selection = search.selection();
         Ok(Searched {
             found: found.ok_or_else(too_slow)?,
-            gaps: writer
-                .notes(now_ms)
-                .gaps_within(selection.since_ms, selection.until_ms),
+            gaps: writer.notes(now_ms).gaps_since(search.selection().since_ms),
         })
     }
 }

@@ -112,10 +112,10 @@ impl Recorder {
             position: self.position,
             unix_ms: self.now_ms(),
             has_caught_up: true,
+            is_stopping: false,
         };
         let batch = std::mem::take(&mut self.batch);
-        self.writer
-            .write(batch, Vec::new(), present, self.reserved_bytes);
+        self.writer.write(batch, &[], present, self.reserved_bytes);
     }
 
     fn search<S: Search>(&mut self, search: &S) -> S::Found {
@@ -168,10 +168,7 @@ impl Recorder {
     }
 
     fn gaps(&self) -> Vec<(GapReason, u64, u64)> {
-        let gaps = self
-            .writer
-            .notes(self.now_ms())
-            .gaps_within(START_MS + 1, u64::MAX);
+        let gaps = self.writer.notes(self.now_ms()).gaps_since(START_MS + 1);
         let relative = |it: Gap| {
             (
                 it.reason,
@@ -342,6 +339,20 @@ fn entries_that_a_paused_node_applies_late_have_their_true_dates() {
 }
 
 #[test]
+fn holds_do_not_overlap_if_a_batch_ends_within_a_backlog() {
+    let (mut node, _folder) = started(u64::MAX);
+    node.release("late").applied_unix_ms += 500;
+    node.write();
+    node.release("next");
+    node.hold("long", "host", 1_000, SpanEnd::Released);
+    node.write();
+    assert_eq!(
+        node.times(),
+        ["late 0 510", "next 510 510", "long 510 1020"]
+    );
+}
+
+#[test]
 fn replay_after_a_crash_adds_only_what_was_not_written() {
     let (mut node, _folder) = started(u64::MAX);
     let (position, clock) = (node.position, node.clock);
@@ -357,7 +368,7 @@ fn replay_after_a_crash_adds_only_what_was_not_written() {
     node.write();
     assert_eq!(
         node.times(),
-        ["written 0 10", "unwritten 10 20", "new 20 3600030"]
+        ["written 0 10", "unwritten 10 20", "new 3600020 3600030"]
     );
     assert_eq!(node.gaps(), []);
     let stalls = node.writer.notes(0).stalls;
@@ -372,12 +383,15 @@ fn snapshot_leaves_a_gap_until_the_next_entry_with_a_date() {
     let (mut node, _folder) = started(u64::MAX);
     node.release("before");
     node.write();
-    (node.position.index, node.clock) = (500, 5_000);
+    // The node is cut off, and goes on writing.
+    node.clock = 50_000;
+    node.write();
+    node.position.index = 500;
     node.release("without a date").is_replayed = true;
     node.release("after");
     node.write();
-    assert_eq!(node.times(), ["before 0 10", "after 5010 5020"]);
-    assert_eq!(node.gaps(), [(GapReason::Snapshot, 10, 5_020)]);
+    assert_eq!(node.times(), ["before 0 10", "after 50010 50020"]);
+    assert_eq!(node.gaps(), [(GapReason::Snapshot, 10, 50_020)]);
 }
 
 #[test]

@@ -47,13 +47,7 @@ impl Writer {
     }
 
     /// Writes a batch, or drops it. The record shrinks to leave `reserved_bytes` free on its disk.
-    pub fn write(
-        &mut self,
-        batch: Batch,
-        stalls: Vec<Stall>,
-        present: Present,
-        reserved_bytes: u64,
-    ) {
+    pub fn write(&mut self, batch: Batch, stalls: &[Stall], present: Present, reserved_bytes: u64) {
         let written = self.try_write(batch, stalls, present, reserved_bytes);
         match (&written, self.has_failed) {
             (Err(error), false) => {
@@ -73,7 +67,7 @@ impl Writer {
     fn try_write(
         &mut self,
         batch: Batch,
-        stalls: Vec<Stall>,
+        stalls: &[Stall],
         present: Present,
         reserved_bytes: u64,
     ) -> Result<()> {
@@ -91,10 +85,16 @@ impl Writer {
                 ended_unix_ms: present.unix_ms,
             });
         }
-        stalls.into_iter().for_each(|it| new.notes.add_stall(it));
+        stalls
+            .iter()
+            .cloned()
+            .for_each(|it| new.notes.add_stall(it));
         let has_news =
             new.progress.last.position != old.progress.last.position || new.notes != old.notes;
-        if !has_news && present.unix_ms.abs_diff(old.progress.written_ms) < IDLE_WRITE_MS {
+        if !has_news
+            && !present.is_stopping
+            && present.unix_ms.abs_diff(old.progress.written_ms) < IDLE_WRITE_MS
+        {
             return Ok(());
         }
         let disk = rustix::fs::statvfs(&self.settings.directory).map_err(io::Error::from)?;
@@ -121,6 +121,11 @@ impl Writer {
         store.write(&self.tiers.sort(rows), limit_bytes, old, &mut new)?;
         (*old, self.has_written) = (new, true);
         Ok(())
+    }
+
+    /// Whether the last write has failed.
+    pub fn has_failed(&self) -> bool {
+        self.has_failed
     }
 
     /// Calls `read` with what is written. `None` if the file cannot be opened.

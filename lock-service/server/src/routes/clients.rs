@@ -11,13 +11,19 @@ use super::extract::RequestOptions;
 use super::{App, Reply};
 use crate::connections::clients::ClientList;
 use crate::http::json::Json;
+use crate::http::problem::Failure;
 use crate::status::questions::Question;
 
 /// `GET /v1/cluster/clients`. Needs no quorum.
 pub async fn clients(State(app): State<App>, options: RequestOptions) -> Reply<ClientsResponse> {
     let node = app.started()?.node();
+    let own = app
+        .clients
+        .list()
+        .await
+        .map_err(|error| Failure::internal(&error))?;
     let all = Question::Clients
-        .ask_all(node, app.clients.list(), options.deadline())
+        .ask_all(node, own, options.deadline())
         .await;
     let has_more = all
         .answers

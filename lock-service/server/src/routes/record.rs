@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use lock_api::{
-    Coverage, ErrorCode, EventPosition, LockName, RecordPage, RecordQuery, Stall, TopQuery,
+    Coverage, ErrorCode, EventPosition, Gap, LockName, RecordPage, RecordQuery, Stall, TopQuery,
     TopResponse,
 };
 
@@ -14,15 +14,13 @@ use crate::auth::{Caller, Role};
 use crate::cluster_clock::{unix_ms, whole_ms};
 use crate::http::json::Json;
 use crate::http::problem::{Failure, invalid_field};
-use crate::record::{Locks, Notes, Search, Searched, Selection, SpanSearch, TopSearch};
+use crate::record::{Locks, Search, Searched, Selection, SpanSearch, TopSearch};
 use crate::status::questions::Question;
 use crate::throttle::MAX_WORK_AT_ONCE;
 
 const DEFAULT_RANGE_MS: u64 = 3_600_000;
 /// More requests at once would crowd out the members' questions about each other's health.
 const AT_ONCE: u64 = 4;
-/// Another node's record is used only if its gaps are this much shorter.
-const OWN_ADVANTAGE_MS: u64 = 500;
 
 /// `GET /v1/record`
 pub async fn record(call: Call<RecordQuery>) -> Reply<RecordPage> {
@@ -82,6 +80,19 @@ pub async fn top(call: Call<TopQuery>) -> Reply<TopResponse> {
         is_approximate: top.is_approximate,
         coverage,
     }))
+}
+
+/// Each gap counts as at least a second, because a range of time can have no length.
+fn missing_seconds(gaps: &[Gap], until_ms: u64) -> u64 {
+    let length_ms = |gap: &Gap| {
+        gap.ended_unix_ms
+            .min(until_ms)
+            .checked_sub(gap.began_unix_ms)
+    };
+    gaps.iter()
+        .filter_map(length_ms)
+        .map(|ms| ms / 1_000 + 1)
+        .sum()
 }
 
 fn overlaps(stall: &Stall, (since_ms, until_ms): (u64, u64)) -> bool {
@@ -160,19 +171,13 @@ async fn search<Query, S: Search>(
     let all = Question::RecordNotes
         .ask_all(node, record.notes(), deadline)
         .await;
-    let missing_ms = |notes: &Notes| -> u64 {
-        let gaps = notes.gaps_within(since_ms, until_ms);
-        // A gap can cover a range of no length.
-        let length =
-            |gap: lock_api::Gap| gap.ended_unix_ms - gap.began_unix_ms + 2 * OWN_ADVANTAGE_MS;
-        gaps.into_iter().map(length).fold(0, u64::saturating_add)
-    };
     let best = all.answers.iter().min_by_key(|(member, notes)| {
-        missing_ms(notes).saturating_add(if member.id == node.id() {
-            0
-        } else {
-            OWN_ADVANTAGE_MS
-        })
+        let gaps = notes.gaps_since(since_ms);
+        (
+            missing_seconds(&gaps, until_ms),
+            missing_seconds(&gaps, u64::MAX),
+            member.id != node.id(),
+        )
     });
     let mut searched: Option<(String, Searched<S::Found>)> = None;
     if let Some((other, _)) = best.filter(|(member, _)| member.id != node.id()) {

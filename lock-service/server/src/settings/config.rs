@@ -502,9 +502,9 @@ impl ServeArgs {
                 "--memory-limit {bytes} is too small: it is in bytes, and must be 0 or at least {MIN_MEMORY_BYTES}"
             );
         }
-        if let Some(bytes @ 1..MIN_RECORD_BYTES) = settings.record_limit {
+        if let Some(bytes @ ..MIN_RECORD_BYTES) = settings.record_limit {
             bail!(
-                "--record-limit {bytes} is too small: it is in bytes, and must be 0 or at least {MIN_RECORD_BYTES}"
+                "--record-limit {bytes} is too small: it is in bytes, and must be at least {MIN_RECORD_BYTES}"
             );
         }
         Ok(ServeConfig {

@@ -46,7 +46,7 @@ impl Answers {
                 let limit = Duration::from_millis(timeout_ms.into());
                 serde_json::to_vec(&verdicts.answer(service, asking, limit).await?)?
             }
-            Question::Clients => serde_json::to_vec(&self.clients.list())?,
+            Question::Clients => serde_json::to_vec(&self.clients.list().await?)?,
             Question::RecordNotes => serde_json::to_vec(&self.record()?.notes())?,
             Question::Spans { search, timeout_ms } => self.search(search, timeout_ms).await?,
             Question::Top { search, timeout_ms } => self.search(search, timeout_ms).await?,
