@@ -334,7 +334,7 @@ impl Term {
         }
         // `kill $PPID` in a hook is meant for the sidecar.
         if let Event::Signal { number, .. } = event
-            && signals::END.contains(&number)
+            && (signals::END.contains(&number) || number == libc::SIGUSR1)
             && getppid() == self.sidecar
         {
             // This fails only if the sidecar has just ended.
