@@ -12,6 +12,9 @@ pub const LEADER_IS_SELF: &str = "self";
 pub const MIN_POSITION_HEADER: &str = "palisade-min-position";
 /// Request header: how long the server can work on the request, in milliseconds.
 pub const TIMEOUT_HEADER: &str = "palisade-timeout-ms";
+/// Request header: any text, which the node copies into the same header of its response. If a client sends a new one
+/// with each attempt, it notices when a faulty proxy gives it the response to an earlier attempt.
+pub const NONCE_HEADER: &str = "palisade-nonce";
 /// Request header: the trace that the request belongs to, a [`TraceParent`](crate::TraceParent). Ignored if
 /// it is malformed.
 pub const TRACE_PARENT_HEADER: &str = "traceparent";

@@ -20,7 +20,7 @@ use hyper::{Request, Response, StatusCode};
 use hyper_util::client::legacy::{Client, Error as ClientError};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use lock_api::{
-    ErrorCode, JSON_CONTENT_TYPE, LEADER_HEADER, LEADER_IS_SELF, TIMEOUT_HEADER,
+    ErrorCode, JSON_CONTENT_TYPE, LEADER_HEADER, LEADER_IS_SELF, NONCE_HEADER, TIMEOUT_HEADER,
     TRACE_PARENT_HEADER, path,
 };
 use parking_lot::{Mutex, RwLock};
@@ -135,7 +135,9 @@ impl Http {
         let url = format!("{endpoint}{}{}", self.gateway.path_prefix, request.path);
         let mut builder = match request.body {
             None => Request::get(url),
-            Some(_) => Request::post(url).header(CONTENT_TYPE, JSON_CONTENT_TYPE),
+            Some(_) => Request::post(url)
+                .header(CONTENT_TYPE, JSON_CONTENT_TYPE)
+                .header(NONCE_HEADER, rand::random::<u64>()),
         };
         builder = builder
             .header(ACCEPT, "*/*")
@@ -179,6 +181,12 @@ impl Http {
         let request = self
             .request(endpoint, request, authorization)
             .map_err(|error| not_sent(error.to_string()))?;
+        let nonce = request.headers().get(NONCE_HEADER).cloned();
+        // A node of 0.8.0 returns no nonce.
+        let is_foreign = |response: &Response<_>| {
+            let returned = response.headers().get(NONCE_HEADER);
+            returned.is_some() && returned != nonce.as_ref()
+        };
         let trust = self.trust.read().clone();
         let client = Decompression::new(self.pool(endpoint));
         let sending: BoxFuture<'_, Result<_, ClientError>> = Box::pin(client.oneshot(request));
@@ -188,6 +196,14 @@ impl Http {
                     // A faulty proxy may have delivered the answer to another request.
                     may_have_arrived: true,
                     reason: "HTTP 407: the proxy needs a valid user and password".to_owned(),
+                })
+            }
+            Ok(response) if is_foreign(&response) => {
+                // The later responses on this connection would be shifted too.
+                self.discard_connections_to(endpoint);
+                Err(NoReply {
+                    may_have_arrived: true,
+                    reason: "the response belongs to another request".to_owned(),
                 })
             }
             Ok(response) => {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::body::{Body, Bytes, HttpBody};
+use axum::http::HeaderName;
 use axum::response::IntoResponse;
 use futures::{TryStreamExt, stream};
 use hyper::Request;
@@ -16,7 +17,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use lock_api::ErrorCode;
+use lock_api::{ErrorCode, NONCE_HEADER};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::io::InspectWriter;
@@ -28,6 +29,7 @@ use crate::connections::presence::Presence;
 use crate::http::problem::unavailable;
 use crate::telemetry::metrics::AnsweredProblem;
 
+const NONCE: HeaderName = HeaderName::from_static(NONCE_HEADER);
 /// The buffer size of a connection. It limits the request head, and the response data that waits for a slow reader. It
 /// is small, because thousands of clients may read events slowly or never finish their request head. The API needs 4
 /// KiB: a name, a prefix and a cursor of 512 escaped bytes each, and an access token.
@@ -70,7 +72,11 @@ async fn serve(
         }
         request.extensions_mut().insert(client.clone());
         request.extensions_mut().insert(visitor.clone());
+        let nonce = request.headers_mut().remove(NONCE);
         let Ok(mut response) = router.clone().oneshot(request).await;
+        if let Some(nonce) = nonce {
+            response.headers_mut().insert(NONCE, nonce);
+        }
         if let Some(AnsweredProblem(problem)) = response.extensions().get() {
             visitor.record_error(&problem.code, &problem.detail);
         }
