@@ -188,7 +188,7 @@ func parseHeaders(given http.Header, hasToken bool) (http.Header, error) {
 		}
 	}
 	if headers.Get("User-Agent") == "" {
-		headers.Set("User-Agent", "palisade-go")
+		headers.Set("User-Agent", "palisade-go/0.8.0")
 	}
 	return headers, nil
 }

@@ -66,7 +66,7 @@ function parseHeaders(given: Readonly<Record<string, string>>, hasToken: boolean
   if (typeof given !== "object" || Symbol.iterator in given) {
     throw new TypeError("`headers` must be a plain object with names and values");
   }
-  const headers: Record<string, string> = { "user-agent": "palisade-typescript" };
+  const headers: Record<string, string> = { "user-agent": "palisade-typescript/0.8.0" };
   for (const [name, value] of Object.entries<unknown>(given)) {
     try {
       http.validateHeaderName(name);

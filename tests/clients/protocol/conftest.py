@@ -10,7 +10,7 @@ import pytest
 from client_program import Program
 from cluster import Cluster
 from scripted_nodes import Nodes
-from users import User
+from users import Client, User
 from worlds import RealWorld, World
 
 
@@ -27,8 +27,8 @@ def pytest_sessionstart(session: pytest.Session) -> None:
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     excluded = {name for marker in metafunc.definition.iter_markers("without") for name in marker.args}
     commands = dict(client.split("=", 1) for client in metafunc.config.getoption("client"))
-    programs = [pytest.param(command, id=name) for name, command in commands.items() if name not in excluded]
-    metafunc.parametrize("program", programs, indirect=True)
+    clients = [pytest.param(Client(name, it), id=name) for name, it in commands.items() if name not in excluded]
+    metafunc.parametrize("client", clients)
 
 
 @pytest.fixture
@@ -39,8 +39,8 @@ def nodes(request: pytest.FixtureRequest) -> Iterator[Nodes]:
 
 
 @pytest.fixture
-def program(request: pytest.FixtureRequest) -> Iterator[Program]:
-    program = Program(request.param)
+def program(client: Client) -> Iterator[Program]:
+    program = Program(client.command)
     yield program
     program.end()
     # pytest shows this only after a failure.

@@ -5,13 +5,15 @@ from __future__ import annotations
 import os
 import re
 import ssl
+import tomllib
 from contextlib import closing
 from pathlib import Path
 from textwrap import indent
 
 import pytest
+from client_program import ROOT
 from scripted_nodes import Json, Nodes, problem
-from users import ACQUIRE, LONG_TTL_MS, User, healthy, proxy, reply
+from users import ACQUIRE, LONG_TTL_MS, RENEWED_TTL_MS, Client, User, healthy, proxy, reply
 
 PROXIES = ["a:1", "me:sesame@a:1", "https://me:sesame@a:1", "socks5://me:sesame@a:1", "http://me:sesame@a:x"]
 PROXIES += ["http://me:sesame@a:99999", "http://me:1/sesame@a:1", "http://me:sesame/@a", "http://me:sesame@a:1/path"]
@@ -41,6 +43,15 @@ def test_wrong_gateway_option_is_named_without_its_secret(user: User) -> None:
             name = next(iter(options)).replace("_", "_?")
             assert re.search(f"(?i){name}", answer.get("message", "")), (options, answer)
             assert "sesame" not in answer["message"], answer
+
+
+def test_user_agent_names_the_library_and_its_version(user: User, client: Client) -> None:
+    version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+    user.open(healthy)
+    user.hold(ttl_ms=RENEWED_TTL_MS)
+    user.wait_for_renewals(1)
+    user.ok("unlock")
+    assert {it.headers["user-agent"] for it in user.nodes.requests} == {f"palisade-{client.language}/{version}"}
 
 
 @pytest.mark.without("rust")

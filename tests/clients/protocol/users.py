@@ -34,6 +34,18 @@ NO_LEADER = problem(503, "no_leader", True)
 RIVAL_LEASE = "5a" * 16
 
 
+@dataclass(frozen=True)
+class Client:
+    """A `--client` of the command line."""
+
+    name: str
+    command: str
+
+    @property
+    def language(self) -> str:
+        return self.name.partition("-")[0]
+
+
 class User:
     """A program that uses a client, and its nodes."""
 

@@ -27,6 +27,7 @@ LONGEST_CONNECT = 1.0
 LONGEST_BODY = 2.0
 # After this time without a response, an acquire that may wait is probably queued, and gives up its turn.
 QUEUED_AFTER = 0.1
+USER_AGENT = "palisade-python/0.8.0"
 PROBE = "/healthz"
 LEADER_HEADER = "palisade-leader"
 PROXY_LOGIN = "the proxy returned 407: it requires a valid user and password; set proxy=http://USER:PASSWORD@HOST:PORT"
@@ -72,7 +73,7 @@ class Delivery:
         self.path = self.route.path_prefix + request.path
         self.content = None if request.body is None else _encode_json(request.body).encode()
         self.headers = {
-            "user-agent": "palisade-python",
+            "user-agent": USER_AGENT,
             **self.route.headers,
             **headers,
             "host": node.endpoint.authority,

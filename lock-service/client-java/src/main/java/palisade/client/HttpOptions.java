@@ -24,7 +24,7 @@ record HttpOptions(InetSocketAddress proxy, Map<String, String> headers, String 
 
     static HttpOptions of(PalisadeClient.Builder options, boolean hasToken) {
         checkCombinations(options);
-        Map<String, String> headers = new LinkedHashMap<>(Map.of("user-agent", "palisade-java"));
+        Map<String, String> headers = new LinkedHashMap<>(Map.of("user-agent", "palisade-java/0.8.0"));
         options.headers.forEach((name, value) -> headers.put(checkHeader(name, value, hasToken), value));
         InetSocketAddress proxy = null;
         if (options.proxy != null) {
