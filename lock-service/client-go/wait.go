@@ -153,7 +153,8 @@ func (c *Client) acquire(
 		if mayBeGranted || len(o.metadata) > 0 {
 			lease.revokeInBackground(undecidedID)
 		}
-		if mayBeGranted && undecidedID != "" && errors.Is(err, ErrUnavailable) {
+		// After a limit, the next try must not mistake this request's grant for another holder.
+		if mayBeGranted && undecidedID != "" && (errors.Is(err, ErrUnavailable) || hasCode(err, limitCodes...)) {
 			past.abandoned = lease
 		}
 	}()

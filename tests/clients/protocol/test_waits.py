@@ -264,6 +264,31 @@ def test_wait_at_a_full_queue_pauses_as_asked_and_ends_as_held(user: User) -> No
     eventually("a wait ends as held", is_held)
 
 
+@pytest.mark.without("rust")
+def test_full_queue_after_a_lost_response_is_held_only_once_that_request_is_cancelled(user: User) -> None:
+    """Until then, the holder may be the client's own request. Rust reports the limit."""
+    full_queue, lost = problem(503, "limit_reached", True, retry_after_ms=200), list[str]()
+
+    def respond(request: Request, answer: Json) -> Answer | None:
+        if request.path != ACQUIRE:
+            return None if confirms_cancels else NO_LEADER
+        if not lost:
+            lost.append(request.body["lease"])
+            return DROP
+        return full_queue if request.body.get("wait_ms") else LOCK_HELD
+
+    def wait() -> str | None:
+        lost.clear()
+        return user.lock(timeout_ms=1_500).get("error")
+
+    user.open(respond, request_timeout_ms=2_000)
+    confirms_cancels = True
+    # On a busy machine, attempts can time out. Then the client rightly says that the cluster is unavailable.
+    eventually("a wait ends as held", lambda: wait() == "held")
+    confirms_cancels = False
+    assert wait() == "unavailable"
+
+
 def test_lease_that_ends_at_the_timeout_does_not_hide_a_restore(user: User) -> None:
     ended = problem(409, "lease_ended", lease_end="lease_expired")
     restored = problem(409, "lock_held", reason="restored")
