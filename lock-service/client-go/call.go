@@ -77,8 +77,8 @@ type request struct {
 	isRenewal, isRelease bool
 	// The read of an obstacle must not wait behind the acquires that it explains, nor delay a release.
 	isObstacleRead bool
-	// If set, it learns after each failed delivery why no node has served the request so far.
-	onFailure func(error)
+	// If set, it learns of each attempt that has failed or was rejected.
+	onFailure func(failedAttempt)
 }
 
 // call is the state of a running request, across all its attempts.
@@ -274,6 +274,7 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 	} else if !answer.Retryable || answer.Code == "held_back" || a.mayQueue && slices.Contains(limitCodes, answer.Code) {
 		// After held_back, Lock queues instead of retrying. After a limit, it tries without waiting.
 		n.recordSuccess()
+		a.reportFailure(refusedAttempt(n.url, answer))
 		a.err = refused(answer, a.uncertain)
 		return 0, true
 	} else {
@@ -304,13 +305,17 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 		// Do not overwrite an earlier reason with that of a short attempt, which says less about the node.
 		a.failures[number] = why
 	}
-	if a.onFailure != nil {
-		a.onFailure(a.giveUp(nil))
-	}
+	a.reportFailure(failedAttempt{n.url, why, noAnswer != nil && noAnswer.isRejected || err == nil && answer.rejectsCredential()})
 	if pause == 0 {
 		n.recordFailure()
 	}
 	return pause, false
+}
+
+func (a *call) reportFailure(failure failedAttempt) {
+	if a.onFailure != nil {
+		a.onFailure(failure)
+	}
 }
 
 // retryAfter returns the pause that a node asks for, within a limit.

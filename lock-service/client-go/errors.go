@@ -22,10 +22,24 @@ var (
 	ErrRunFailed = errors.New("the run has failed")
 )
 
+// LossCause says why no node confirmed a renewal of a lock in time.
+type LossCause string
+
+const (
+	// LossRejected means that an access token or a certificate was rejected.
+	LossRejected LossCause = "rejected"
+	// LossPaused means that this process was paused, suspended or starved of CPU.
+	LossPaused LossCause = "paused"
+	// LossUnreachable means that the cluster did not respond, or could not serve the renewals.
+	LossUnreachable LossCause = "unreachable"
+)
+
 // Error is an error of one of the kinds above.
 type Error struct {
 	// Code is the cluster's error code, if the cluster rejected the request. The HTTP API's reference lists them.
 	Code string
+	// LossCause is set if the kind is ErrLost, and no node confirmed a renewal in time. Otherwise it is empty.
+	LossCause LossCause
 
 	kind   error
 	detail string

@@ -77,6 +77,8 @@ type noReply struct {
 	arrived bool
 	// Whether the connection is set up wrongly, so that repeating the request is useless.
 	misconfigured bool
+	// Whether one side has not accepted the certificate of the other.
+	isRejected bool
 	// Whether the request failed on a connection that had been used before.
 	wasReused bool
 }
@@ -146,7 +148,7 @@ func (c *Client) open(
 		failure := c.explainFailure(err, &p)
 		if failure.misconfigured && trusted != nil {
 			if hasChanged, err := c.http.ca.reload(trusted); hasChanged {
-				failure.reason, failure.misconfigured = "the CA file has just changed", false
+				failure.reason, failure.misconfigured, failure.isRejected = "the CA file has just changed", false, false
 			} else if err != nil {
 				failure.reason += "; the CA file cannot be read again: " + err.Error()
 			}
@@ -246,11 +248,11 @@ func noReplyFor(err error) *noReply {
 	switch {
 	case errors.As(err, &unknown):
 		return &noReply{reason: "its certificate is not accepted: " + unknown.Error() +
-			"; name the file with the CA that issued it: Config.CA", misconfigured: true}
+			"; name the file with the CA that issued it: Config.CA", misconfigured: true, isRejected: true}
 	case errors.As(err, &hostname):
-		return &noReply{reason: "its certificate is not accepted: " + hostname.Error(), misconfigured: true}
+		return &noReply{reason: "its certificate is not accepted: " + hostname.Error(), misconfigured: true, isRejected: true}
 	case errors.As(err, &invalid):
-		return &noReply{reason: "its certificate is not accepted: " + invalid.Error(), misconfigured: true}
+		return &noReply{reason: "its certificate is not accepted: " + invalid.Error(), misconfigured: true, isRejected: true}
 	case errors.As(err, &plain), strings.Contains(err.Error(), "HTTP response to HTTPS client"):
 		return &noReply{reason: "it serves http, not https", misconfigured: true}
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded):
@@ -259,7 +261,7 @@ func noReplyFor(err error) *noReply {
 		return &noReply{reason: "it closed the connection without a response", arrived: arrived}
 	case network != nil && network.Op == "remote error" && strings.Contains(network.Error(), "certificate"):
 		return &noReply{reason: "it requires a valid client certificate (" + network.Err.Error() +
-			"); set Config.Certificate and Config.Key", arrived: arrived}
+			"); set Config.Certificate and Config.Key", arrived: arrived, isRejected: true}
 	case network != nil && network.Op == "proxyconnect":
 		return &noReply{reason: "cannot connect to the proxy: " + network.Err.Error()}
 	case network != nil:

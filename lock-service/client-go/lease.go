@@ -42,6 +42,7 @@ type lease struct {
 	renewAt, mayRenewAt time.Duration
 	// Why the last renewal failed, as a suffix for error messages.
 	lastFailure string
+	diagnosis   diagnosis
 	// The local deadline: the locks are safe to use until this time.
 	deadline time.Duration
 	// The fencing tokens of the grant, even before the program gets them. It is nil until the grant arrives.
@@ -85,9 +86,10 @@ func (l *lease) checkLocked() error {
 		return l.loss
 	}
 	if t := now(); t >= l.deadline {
-		l.markLost("no node confirmed a renewal in time" + l.lastFailure)
+		cause, why := l.diagnosis.explain(t, l.order.ttl, l.client.renewer.longestPause(l.diagnosis.sent, t))
+		l.markLost("no node confirmed a renewal in time: "+why, cause)
 	} else if t >= l.holdUntil {
-		l.markLost(fmt.Sprintf("it was held for longer than its maximum hold of %v", l.order.maximumHold))
+		l.markLost(fmt.Sprintf("it was held for longer than its maximum hold of %v", l.order.maximumHold), "")
 		// Give the holder time to stop, and then free the locks.
 		time.AfterFunc(l.order.stopTime, func() { l.revokeInBackground("") })
 	}
@@ -96,8 +98,8 @@ func (l *lease) checkLocked() error {
 
 // markLost records that the locks are lost, ends their context, and stops the renewals. The loss is final, even if a
 // renewal succeeds later.
-func (l *lease) markLost(why string) {
-	l.loss = &Error{kind: ErrLost, detail: l.order.names() + ": the lock is lost: " + why}
+func (l *lease) markLost(why string, cause LossCause) {
+	l.loss = &Error{kind: ErrLost, detail: l.order.names() + ": the lock is lost: " + why, LossCause: cause}
 	l.isLost, l.endedAt = true, now()
 	l.endContext(l.loss)
 	l.stopRenewals()
@@ -132,6 +134,7 @@ func (l *lease) confirm(answer *reply) {
 	l.renewAt, l.mayRenewAt = began+period, began+period/2
 	if l.granted != nil {
 		l.deadline, l.position, l.lastFailure = began+safeTime(ttl, l.order.stopTime), answer.Position, ""
+		l.diagnosis = diagnosis{sent: began, dueAt: l.renewAt}
 	}
 }
 
@@ -180,7 +183,9 @@ func (l *lease) noteResult(result leaseResult, retryAt time.Duration) {
 			l.endGrant("its lease expired or was revoked" + l.lastFailure)
 		}
 	case !isLater(result.Renewal.Position, l.position):
-		l.noteFailure(errors.New("the reply is older than the last one"), retryAt)
+		err := errors.New("the reply is older than the last one")
+		l.diagnosis.record(failedAttempt{reason: err.Error()}, l.deadline-now())
+		l.noteFailure(err, retryAt)
 	case hasAll(result.Renewal.Holds, l.granted):
 		l.confirm(result.Renewal)
 	default:
@@ -199,7 +204,7 @@ func (l *lease) noteFailure(err error, retryAt time.Duration) {
 func (l *lease) endGrant(why string) {
 	l.hasGrantEnded = true
 	if l.wasGranted() && l.loss == nil {
-		l.markLost(why)
+		l.markLost(why, "")
 	}
 }
 
@@ -214,7 +219,7 @@ func (l *lease) lose(why string) {
 func (l *lease) loseAfterRelease(why string) error {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
-	l.markLost(why)
+	l.markLost(why, "")
 	return l.loss
 }
 

@@ -3,7 +3,6 @@ package palisade
 import (
 	"context"
 	"errors"
-	"fmt"
 	"sync/atomic"
 	"time"
 )
@@ -34,7 +33,7 @@ func newRenewal(ctx context.Context, c *Client, fullRequests int) *renewal {
 
 // add puts the lease into the request. The caller must hold l.mutex.
 func (r *renewal) add(l *lease) {
-	l.renewal = r
+	l.renewal, l.diagnosis.hasAttempted = r, true
 	r.users.Add(1)
 	r.leases = append(r.leases, l)
 	r.request.about.renewed = append(r.request.about.renewed, renewedLease{id: l.id, after: l.position})
@@ -44,12 +43,12 @@ func (r *renewal) add(l *lease) {
 }
 
 // noteFailure keeps the reason for the message of a loss, which can come before the request gives up.
-func (r *renewal) noteFailure(err error) {
-	suffix := fmt.Sprintf(" (%v)", err)
+func (r *renewal) noteFailure(failure failedAttempt) {
+	t := now()
 	for _, l := range r.leases {
 		l.mutex.Lock()
 		if l.renewal == r {
-			l.lastFailure = suffix
+			l.diagnosis.record(failure, l.deadline-t)
 		}
 		l.mutex.Unlock()
 	}
@@ -86,6 +85,9 @@ func (r *renewal) send() {
 			if err != nil {
 				l.noteFailure(err, retryAt)
 			} else {
+				if problem := results[i].Problem; problem != nil && len(r.leases) > 1 {
+					l.diagnosis.record(refusedAttempt("", problem), l.deadline-now())
+				}
 				l.noteResult(results[i], retryAt)
 			}
 			l.schedule()

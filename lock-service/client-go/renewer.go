@@ -12,8 +12,9 @@ import (
 const (
 	// The shortest time between two looks at all leases. So many leases with different times cause little work.
 	shortestLookInterval = 10 * time.Millisecond
-	// The longest time for which the timer is set, because timers do not run while the machine is suspended.
-	longestTimer = time.Second
+	// The longest time for which the timer is set, because timers do not run while the machine is suspended. It also
+	// limits the error in the measured length of a pause.
+	longestTimer = 250 * time.Millisecond
 	// A node refuses a renewal with more leases, or whose leases hold locks with more bytes in their names.
 	maxBatchLeases = 1024
 	maxBatchBytes  = 1 << 20
@@ -31,10 +32,11 @@ type renewer struct {
 	timer  *time.Timer
 	// When to look at all leases next, and when that was last done.
 	lookAt, lookedAt time.Duration
+	pauses           pauses
 }
 
 func newRenewer(c *Client) *renewer {
-	return &renewer{client: c, leases: make(map[*lease]bool), lookAt: forever}
+	return &renewer{client: c, leases: make(map[*lease]bool), lookAt: forever, pauses: pauses{dueAt: forever}}
 }
 
 // schedule adds the lease if it is new, and makes sure that the loop looks at it at the given time.
@@ -52,14 +54,16 @@ func (r *renewer) remove(l *lease) {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
 	if delete(r.leases, l); len(r.leases) == 0 && r.timer != nil {
-		r.lookAt = forever
+		r.lookAt, r.pauses.dueAt = forever, forever
 		r.timer.Stop()
 	}
 }
 
 // setTimer sets the timer for the next look. The caller must hold r.mutex.
 func (r *renewer) setTimer() {
-	pause := min(r.lookAt-now(), longestTimer)
+	t := now()
+	pause := min(r.lookAt-t, longestTimer)
+	r.pauses.expect(t, t+max(pause, 0))
 	if r.timer == nil {
 		r.timer = time.AfterFunc(pause, r.handleTimer)
 	} else {
@@ -95,6 +99,22 @@ func (r *renewer) handleTimer() {
 		l.schedule()
 		l.mutex.Unlock()
 	}
+	r.endLook()
+}
+
+// endLook stops measuring pauses if no lease has set the timer again.
+func (r *renewer) endLook() {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	if r.lookAt == forever {
+		r.pauses.expect(now(), forever)
+	}
+}
+
+func (r *renewer) longestPause(since, t time.Duration) time.Duration {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	return r.pauses.longest(since, t)
 }
 
 // beginLook returns all leases if it is time to look at them. Otherwise it sets the timer again.

@@ -164,7 +164,8 @@ class User:
             calls |= {"settings": self.settings, "history": self.history, "nested": self.nested}
             result = await calls[request["f"]](request)
         except BaseException as error:
-            say({"id": number, "error": kind_of(error), "message": str(error) or type(error).__name__})
+            cause = {"loss_cause": error.loss_cause} if isinstance(error, palisade.LockLost) else {}
+            say({"id": number, "error": kind_of(error), "message": str(error) or type(error).__name__, **cause})
         else:
             say({"id": number, "ok": result})
 

@@ -92,8 +92,9 @@ class Locks(unittest.TestCase):
         lock = self.client.lock(self.name).acquire()
         later = _background.now() + 20
         with mock.patch.object(_lease, "now", lambda: later):
-            with self.assertRaisesRegex(palisade.LockLost, "no node confirmed a renewal in time"):
+            with self.assertRaisesRegex(palisade.LockLost, "in time: this process was paused for") as caught:
                 lock.check()
+        self.assertEqual(pickle.loads(pickle.dumps(caught.exception)).loss_cause, "paused")
         with self.assertRaises(palisade.LockLost):
             _ = lock.token
         with self.assertRaises(palisade.LockLost):

@@ -8,6 +8,7 @@
 import { setMaxListeners } from "node:events";
 
 import { inBackground, now, sleep, waitAtMost } from "./clock.js";
+import { refusedAttempt, type FailedAttempt } from "./diagnosis.js";
 import { RefusedError, RefusedForNowError, UnavailableError, type Problem } from "./errors.js";
 import type { Json } from "./json.js";
 import { LeaderSearch } from "./leader-search.js";
@@ -106,8 +107,10 @@ export interface CallOptions {
   /** `Cluster.closing` from when the program's call began, if that was before this request. */
   readonly closing?: AbortSignal;
   readonly expected?: Expected;
-  /** Learns after each failed delivery why no node has served the request so far. */
-  readonly onFailure?: (error: Error) => void;
+  /** Learns of each failed attempt, except one that ends the call with a final error of a node. */
+  readonly onFailure?: (failure: FailedAttempt) => void;
+  /** Learns of that attempt. */
+  readonly onRefusal?: (failure: FailedAttempt) => void;
   /** Learns of each rejection because of a quota, a limit or a full disk, with the pause that the node asks for. */
   readonly onRejection?: (pause: number) => void;
   readonly traceparent?: string | undefined;
@@ -250,8 +253,10 @@ export class Cluster {
         if (isFinal(reply)) {
           this.recordSuccess(node);
           if (needsTurn) turns.servedAt = now();
-          if (isProblem(reply) && reply["granted"] !== false)
+          if (isProblem(reply) && reply["granted"] !== false) {
+            options.onRefusal?.(refusedAttempt(reply, node.endpoint.url));
             throw new RefusedError(reply, maybeApplied && !DECISION_CODES.includes(reply.code));
+          }
           if (!keepsToken) this.acceptedToken = token;
           return reply;
         }
@@ -278,7 +283,7 @@ export class Cluster {
       // If this attempt had little time, keep the node's earlier failure, which says more about the cause.
       if (limit >= attempt || !failures.has(node)) failures.set(node, failure);
       maybeApplied ||= failure.maybeArrived && body !== undefined;
-      options.onFailure?.(this.unavailableError(failures, maybeApplied));
+      options.onFailure?.({ node: node.endpoint.url, reason: failure.message, isRejected: failure.isRejected });
       if (failure.rejection) options.onRejection?.(failure.pause);
       if (failure.refusal) rejections += 1;
       // Another node may accept the access token, or this node may accept it later.
@@ -462,7 +467,8 @@ function toFailure(status: number, reply: Json): NoAnswer {
   if (!isProblem(reply)) return new NoAnswer(`HTTP ${status}, not from Palisade`, true);
   const failure = new NoAnswer(new RefusedError(reply).message, reply.outcome === "unknown");
   if (REJECTION_CODES.includes(reply.code)) failure.rejection = reply;
-  if (reply.code === "unauthenticated") failure.refusal = new RefusedError(reply);
+  failure.isRejected = reply.code === "unauthenticated";
+  if (failure.isRejected) failure.refusal = new RefusedError(reply);
   // Without a leader or after a deadline, ask the next node at once: it may know a leader. Otherwise pause, because if
   // one node is overloaded, the other nodes are too.
   else if (reply.code !== "no_leader" && reply.code !== "deadline_exceeded") {

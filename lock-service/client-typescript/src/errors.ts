@@ -88,9 +88,22 @@ export class RefusedForNowError extends UnavailableError {
   }
 }
 
+/**
+ * Why no node confirmed a renewal in time: an access token or a certificate was rejected, this process was paused or its
+ * event loop was blocked, or the cluster was unreachable.
+ */
+export type LossCause = "rejected" | "paused" | "unreachable";
+
 /** The lock is no longer held: stop using what it protects. */
 export class LockLostError extends PalisadeError {
   override name = "LockLostError";
+  /** Set only if the lock was lost because no node confirmed a renewal in time. */
+  declare readonly lossCause?: LossCause;
+}
+
+/** @internal */
+export function lockLostError(message: string, lossCause: LossCause | undefined): LockLostError {
+  return Object.assign(new LockLostError(message), lossCause && { lossCause });
 }
 
 /**

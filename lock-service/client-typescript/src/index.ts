@@ -19,7 +19,7 @@ export {
   RunFailedError,
   UnavailableError,
 } from "./errors.js";
-export type { Problem } from "./errors.js";
+export type { LossCause, Problem } from "./errors.js";
 export type {
   Attempt,
   History,

@@ -2,7 +2,8 @@ import { randomBytes } from "node:crypto";
 
 import { inBackground, now, sleep, timers } from "./clock.js";
 import { MAX_PAUSE, type CallOptions, type Cluster } from "./cluster.js";
-import { LockLostError, RefusedError, UnavailableError } from "./errors.js";
+import { Diagnosis, type FailedAttempt } from "./diagnosis.js";
+import { lockLostError, RefusedError, UnavailableError, type LockLostError, type LossCause } from "./errors.js";
 import type { Json } from "./json.js";
 import { log, warn } from "./log.js";
 import { isLater, leaseId, tokensOf, type LeaseResult } from "./question.js";
@@ -86,6 +87,7 @@ export class Lease implements ScheduledLease {
   private deadline = -Infinity;
   private holdUntil = Infinity;
   private failure = "";
+  private diagnosis = new Diagnosis(0, 0);
 
   constructor(
     private readonly renewer: Renewer,
@@ -113,10 +115,12 @@ export class Lease implements ScheduledLease {
     const time = now();
     const left = Math.min(this.deadline, this.holdUntil) - time;
     // The loss is final, even if a renewal succeeds later.
-    if (left <= 0 && this.isHolding) {
-      const wasTooLong = time >= this.holdUntil;
-      const maximum = `it was held for longer than its maximum hold of ${this.options.maximumHold} ms`;
-      this.markLost(wasTooLong ? maximum : `no node confirmed a renewal in time${this.failure}`);
+    if (left > 0 || !this.isHolding || this.loss) return left;
+    if (time >= this.holdUntil) {
+      this.markLost(`it was held for longer than its maximum hold of ${this.options.maximumHold} ms`);
+    } else {
+      const [cause, why] = this.diagnosis.explain(time, this.options.ttl, this.renewer.pauses);
+      this.markLost(`no node confirmed a renewal in time: ${why}`, cause);
     }
     return left;
   }
@@ -189,6 +193,7 @@ export class Lease implements ScheduledLease {
     this.renewAt = began + period;
     this.mayRenewAt = began + period / 2;
     this.failure = "";
+    this.diagnosis = new Diagnosis(began, this.renewAt);
     if (this.granted) this.position = reply["position"] as string;
     this.renewer.schedule(this);
   }
@@ -199,7 +204,9 @@ export class Lease implements ScheduledLease {
       this.noteFailure(error.message, retryAt);
       if (this.granted && isLeaseGone(error)) this.endGrant(`its lease expired or was revoked${this.failure}`);
     } else if (!isLater(result.renewal["position"], this.position)) {
-      this.noteFailure("the reply is older than the last one", retryAt);
+      const reason = "the reply is older than the last one";
+      this.noteFailedAttempt({ reason, isRejected: false });
+      this.noteFailure(reason, retryAt);
     } else if (this.isGrantIn(result.renewal["holds"])) {
       this.confirm(sent, result.renewal);
     } else {
@@ -207,12 +214,16 @@ export class Lease implements ScheduledLease {
     }
   }
 
-  noteReason(reason: string): void {
-    this.failure = ` (${reason})`;
+  noteAttempt(): void {
+    this.diagnosis.hasAttempted = true;
+  }
+
+  noteFailedAttempt(failure: FailedAttempt): void {
+    this.diagnosis.record(failure, this.deadline - now());
   }
 
   noteFailure(reason: string, retryAt: number): void {
-    this.noteReason(reason);
+    this.failure = ` (${reason})`;
     this.renewAt = this.mayRenewAt = retryAt;
     this.renewer.schedule(this);
   }
@@ -336,13 +347,13 @@ export class Lease implements ScheduledLease {
     if (this.isHolding) this.markLost(reason);
   }
 
-  lostError(reason: string): LockLostError {
-    return new LockLostError(`${this.names.join(", ")}: the lock is not held: ${reason}`);
+  lostError(reason: string, cause?: LossCause): LockLostError {
+    return lockLostError(`${this.names.join(", ")}: the lock is not held: ${reason}`, cause);
   }
 
-  private markLost(reason: string): void {
+  private markLost(reason: string, cause?: LossCause): void {
     if (this.loss) return;
-    this.loss = this.lostError(reason);
+    this.loss = this.lostError(reason, cause);
     this.lostAt = now();
     this.stopRenewals();
     if (this.lostAt >= this.holdUntil) {

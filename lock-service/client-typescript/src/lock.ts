@@ -1,7 +1,7 @@
 import { setMaxListeners } from "node:events";
 
 import type { Cluster } from "./cluster.js";
-import { LockLostError } from "./errors.js";
+import { lockLostError } from "./errors.js";
 import type { Json } from "./json.js";
 import type { EndListener, Lease } from "./lease.js";
 import type { Attempt } from "./types.js";
@@ -84,7 +84,7 @@ export class Lock {
     const { loss } = this.lease();
     if (loss) {
       this.hasThrown = true;
-      throw new LockLostError(loss.message);
+      throw lockLostError(loss.message, loss.lossCause);
     }
     if (this.releasing) throw this.lease().lostError("it has been released");
     return left;

@@ -33,6 +33,8 @@ export class NoAnswer extends Error {
   refusal: RefusedError | undefined;
   /** Set if the whole cluster rejects the request for now. */
   rejection: Problem | undefined;
+  /** Whether an access token or a certificate was rejected. */
+  isRejected = false;
 
   constructor(
     reason: string,
@@ -356,21 +358,24 @@ function toNoAnswer(error: unknown, isConnected: boolean): NoAnswer {
   if (error instanceof OutdatedAuthorities) return new NoAnswer(`cannot connect (${reason})`, false);
   if (isCertificateError(error)) {
     // Node.js checks the certificate before it sends anything.
-    return new NoAnswer(
-      `cannot connect (${reason}; name the CA that issued the node's certificate with \`ca\`)`,
-      false,
-      true,
-    );
+    const advice = "name the CA that issued the node's certificate with `ca`";
+    return Object.assign(new NoAnswer(`cannot connect (${reason}; ${advice})`, false, true), { isRejected: true });
   }
-  if (isConnected) return new NoAnswer(`no response (${reason})`, true);
-  return new NoAnswer(`cannot connect (${reason})`, false, error instanceof TunnelRefused && error.status === 407);
+  const failure = isConnected
+    ? new NoAnswer(`no response (${reason})`, true)
+    : new NoAnswer(`cannot connect (${reason})`, false, error instanceof TunnelRefused && error.status === 407);
+  failure.isRejected = wantsCertificate(error);
+  return failure;
+}
+
+function wantsCertificate(error: unknown): boolean {
+  return /alert (.*certificate|unknown ca)/.test((error as Error).message);
 }
 
 function describeError(error: unknown): string {
   const { message, code } = error as NodeJS.ErrnoException;
   if (message.includes("wrong version number")) return "the node serves http, not https";
-  if (/alert (.*certificate|unknown ca)/.test(message))
-    return "it requires a valid client certificate: set `certificate` and `key`";
+  if (wantsCertificate(error)) return "it requires a valid client certificate: set `certificate` and `key`";
   // If several addresses failed, Node.js reports an `AggregateError` without a message.
   return message || (code ?? "unknown error");
 }

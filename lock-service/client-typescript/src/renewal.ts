@@ -2,6 +2,7 @@
 
 import { now } from "./clock.js";
 import { ATTEMPT_TIMEOUT, type Cluster } from "./cluster.js";
+import { refusedAttempt, type FailedAttempt } from "./diagnosis.js";
 import { PalisadeError, RefusedError } from "./errors.js";
 import type { Json } from "./json.js";
 import { leaseResults, type LeaseResult } from "./question.js";
@@ -49,8 +50,10 @@ export interface Renewable {
   renewal: Renewal | undefined;
   /** Takes what a renewal that was sent at `sent` says about this lease. */
   noteResult(result: LeaseResult, sent: number, retryAt: number): void;
+  /** Records that a renewal has begun. */
+  noteAttempt(): void;
   /** Keeps the reason for the message of a loss, which can come before the request gives up. */
-  noteReason(reason: string): void;
+  noteFailedAttempt(failure: FailedAttempt): void;
   /** Records why a renewal has failed, and when to try again. */
   noteFailure(reason: string, retryAt: number): void;
 }
@@ -81,6 +84,7 @@ export class Renewal {
   /** Sends the request, with retries, and gives each lease its result. */
   async send(): Promise<void> {
     const sent = now();
+    for (const lease of this.leases) lease.noteAttempt();
     // A lease that has little time left must not cut off the renewal of the others.
     const limit = Math.max(...this.leases.map((lease) => lease.renewalTimeLimit));
     let results: readonly LeaseResult[] = [];
@@ -99,6 +103,7 @@ export class Renewal {
       if (lease.renewal !== this) continue;
       lease.renewal = undefined;
       const result = results[number];
+      if (result?.problem && this.leases.length > 1) lease.noteFailedAttempt(refusedAttempt(result.problem));
       if (result) lease.noteResult(result, sent, retryAt);
       else lease.noteFailure(failure, retryAt);
     }
@@ -113,11 +118,11 @@ export class Renewal {
     const expected = { renewed: leases.map(({ id, position }) => ({ id, after: position })) };
     const options = { until, attempt, isRenewal: true, isBackground, expected, signal: this.aborting.signal };
     const urgent = Math.min(...leases.map((lease) => lease.renewalTimeLimit)) - LAST_ATTEMPT_MARGIN;
-    const onFailure = ({ message }: Error): void => {
-      for (const lease of leases) if (lease.renewal === this) lease.noteReason(message);
+    const onFailure = (failure: FailedAttempt): void => {
+      for (const lease of leases) if (lease.renewal === this) lease.noteFailedAttempt(failure);
     };
     try {
-      return await this.cluster.call("/v1/renew", body, { ...options, urgent, onFailure });
+      return await this.cluster.call("/v1/renew", body, { ...options, urgent, onFailure, onRefusal: onFailure });
     } catch (error) {
       if (error instanceof RefusedError && leases.length === 1) return error.problem;
       throw error;

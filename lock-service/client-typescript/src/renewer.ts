@@ -1,5 +1,6 @@
 import { inBackground, now, timers } from "./clock.js";
 import type { Cluster } from "./cluster.js";
+import { Pauses } from "./diagnosis.js";
 import { Renewal, splitIntoBatches, type Renewable } from "./renewal.js";
 
 /** The shortest time between two looks at all leases. So many leases with different times cause little work. */
@@ -25,6 +26,7 @@ export interface ScheduledLease extends Renewable {
  * waits for a request. Its one timer runs only while there are leases, and does not keep the process alive.
  */
 export class Renewer {
+  readonly pauses = new Pauses();
   private readonly leases = new Set<ScheduledLease>();
   /** When to look at all leases next, and when that was last done. */
   private lookAt = Infinity;
@@ -48,13 +50,17 @@ export class Renewer {
     this.leases.delete(lease);
     if (this.leases.size > 0) return;
     this.lookAt = Infinity;
+    this.pauses.expect(now(), Infinity);
     timers().clearTimeout(this.timer);
   }
 
   private setTimer(): void {
     timers().clearTimeout(this.timer);
     this.timerSource = timers().setTimeout;
-    this.timer = inBackground(Math.min(Math.max(Math.ceil(this.lookAt - now()), 1), MAX_DELAY), () => {
+    const time = now();
+    const delay = Math.min(Math.max(Math.ceil(this.lookAt - time), 1), MAX_DELAY);
+    this.pauses.expect(time, time + delay);
+    this.timer = inBackground(delay, () => {
       if (now() >= this.lookAt) this.look();
       if (this.leases.size > 0) this.setTimer();
     });

@@ -380,7 +380,8 @@ async function answer(request: Request): Promise<void> {
     if (!work) throw new TypeError(`unknown request ${request.f}`);
     write({ id: request.id, ok: await work(request) });
   } catch (error) {
-    write({ id: request.id, error: kind(error), message: (error as Error).message });
+    const cause = error instanceof LockLostError ? error.lossCause : undefined;
+    write({ id: request.id, error: kind(error), message: (error as Error).message, loss_cause: cause });
   }
 }
 

@@ -6,7 +6,7 @@ import { once } from "node:events";
 import { json } from "node:stream/consumers";
 import { test } from "node:test";
 
-import { Client } from "../src/index.js";
+import { Client, type LockLostError } from "../src/index.js";
 import { leaseId, Question } from "../src/question.js";
 import { splitIntoBatches } from "../src/renewal.js";
 import { FakeTransport } from "../src/testing/fake-transport.js";
@@ -78,4 +78,12 @@ void test("maximumHold aborts the signal while a renewal hangs", PATIENT, async 
   const options = { ttl: 3_600_000, maximumHold: 2000 };
   const hanging = new Client(nodes.urls, PATIENT).withLock("a", options, ({ signal }) => once(signal, "abort"));
   await assert.rejects(hanging, /maximum hold/);
+});
+
+void test("the first use after a blocked event loop names the pause, before any timer has fired", async (t) => {
+  const nodes = await ScriptedNodes.start(t, 1, () => [200, { ...GRANT, ttl_ms: 4000, renew_after_ms: 1000 }]);
+  const lock = await new Client(nodes.urls, PATIENT).lock("a", { ttl: 4000, stopTime: 0 });
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 4000);
+  assert.throws(() => lock.check(), { lossCause: "paused", message: /this process was paused for \d+\.\d s$/ });
+  assert.equal((lock.signal.reason as LockLostError).lossCause, "paused");
 });

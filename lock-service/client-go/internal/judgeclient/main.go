@@ -166,7 +166,11 @@ func (u *user) answer(id int64, result any) {
 	case message:
 		u.write(message{"id": id, "ok": result})
 	case error:
-		u.write(message{"id": id, "error": kind(result), "message": result.Error()})
+		answer := message{"id": id, "error": kind(result), "message": result.Error()}
+		if failure, found := errors.AsType[*palisade.Error](result); found && failure.LossCause != "" {
+			answer["loss_cause"] = failure.LossCause
+		}
+		u.write(answer)
 	}
 }
 

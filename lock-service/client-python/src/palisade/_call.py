@@ -11,9 +11,10 @@ import random
 
 from ._background import CHECK_INTERVAL, now, warn
 from ._delivery import FOREIGN, PROXY_LOGIN, Delivery, Response, no_answer
+from ._diagnosis import Failure
 from ._errors import Refused, RefusedForNow, Unavailable
 from ._nodes import NoAnswer, Node, Nodes
-from ._request import RELEASING, USING_LEASE, Json, Request, is_from_palisade
+from ._request import CREDENTIAL_IS_REJECTED, RELEASING, USING_LEASE, Json, Request, is_from_palisade
 from ._trace import header
 
 # How long the client waits for one node before it asks the next node. A round asks each node once. This time doubles
@@ -154,11 +155,13 @@ class Call:
         elif _is_final(reply):
             self._nodes.record_success(delivery.node)
             if "code" in reply and reply.get("granted") is not False:
+                self._report_refusal(delivery, reply)
                 raise self._refused(reply)
             if not self._keeps_token:
                 self._nodes.accepted_token = self._token
             return reply
         elif reply.get("code") == "unauthenticated":
+            self._report_refusal(delivery, reply)
             self._rejected_tokens.add((delivery.node, self._token))
             self._asked = [node for node in self._nodes.all if self._has_rejected_all_tokens(node)]
             has_asked_all = all(node in self._asked or node in self._failures for node in self._nodes.all)
@@ -183,7 +186,12 @@ class Call:
             self._ends_at += max(now() - delivery.began - delivery.limit, 0)
         self._plan_retry(delivery, failure)
 
+    def _report_refusal(self, delivery: Delivery, problem: Json) -> None:
+        failure = Failure(str(Refused(problem)), problem["code"] in CREDENTIAL_IS_REJECTED)
+        self._request.on_failure(delivery.node.url, failure)
+
     def _plan_retry(self, delivery: Delivery, failure: NoAnswer) -> None:
+        self._request.on_failure(delivery.node.url, Failure(str(failure), failure.is_rejected))
         node, is_wait, failures, count = delivery.node, self._request.wait > 0, self._failures, len(self._nodes.all)
         self._maybe_applied |= failure.maybe_arrived and self._request.body is not None
         if delivery.limit >= self._allowed() or node not in failures:

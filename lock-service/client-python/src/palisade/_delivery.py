@@ -156,11 +156,15 @@ class Delivery:
             self.route.tls.reload()
             if self.route.tls.authorities != self._authorities:
                 return NotConnected("cannot connect (the CA file has just changed)", maybe_arrived)
-            return NotConnected(f"cannot connect ({why_not_trusted(cause, self.route.tls.ca)})", maybe_arrived, True)
+            failure = NotConnected(f"cannot connect ({why_not_trusted(cause, self.route.tls.ca)})", maybe_arrived, True)
+            failure.is_rejected = True
+            return failure
         if isinstance(cause, ssl.SSLError) and "WRONG_VERSION" in str(cause):
             return NotConnected("cannot connect (the node serves http, not https)", maybe_arrived, True)
         through = " through the proxy" if self.route.proxy else ""
-        return NotConnected(f"cannot connect{through} ({reason or describe_error(error)})", maybe_arrived)
+        failure = NotConnected(f"cannot connect{through} ({reason or describe_error(error)})", maybe_arrived)
+        failure.is_rejected = _wants_certificate(cause)
+        return failure
 
     def refused_by_proxy(self, status: str) -> NotConnected:
         """`status` begins with the code with which the proxy has answered CONNECT."""
@@ -178,6 +182,13 @@ def stream_response(events: Any) -> Response:
 def no_answer(reason: str) -> NoAnswer:
     """The failure of a request that may have arrived."""
     return NoAnswer(f"no response ({reason})", True)
+
+
+def broken_by(error: BaseException, reason: str | None = None) -> NoAnswer:
+    """Like `no_answer`, after an error of the connection."""
+    failure = no_answer(reason or describe_error(error))
+    failure.is_rejected = _wants_certificate(_root_cause(error))
+    return failure
 
 
 def append_piece(body: bytearray, piece: bytes) -> None:
@@ -203,11 +214,15 @@ def wait_for_result[T](
 def describe_error(error: BaseException) -> str:
     cause = _root_cause(error)
     if isinstance(cause, ssl.SSLError):
-        wants_certificate = "ALERT" in str(cause) and re.search("CERTIFICATE|UNKNOWN_CA", str(cause))
-        return f"{cause}; check the client's certificate=... and key=..." if wants_certificate else str(cause)
+        return f"{cause}; check the client's certificate=... and key=..." if _wants_certificate(cause) else str(cause)
     if isinstance(cause, OSError) and (cause.errno or 0) > 0:
         return os.strerror(cause.errno or 0).lower()
     return TIMED_OUT if isinstance(cause, TimeoutError) else str(error) or repr(error)
+
+
+def _wants_certificate(cause: BaseException) -> bool:
+    text = str(cause) if isinstance(cause, ssl.SSLError) else ""
+    return "ALERT" in text and re.search("CERTIFICATE|UNKNOWN_CA", text) is not None
 
 
 def _root_cause(error: BaseException) -> BaseException:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Literal
+
+type LossCause = Literal["rejected", "paused", "unreachable"]
 
 
 class JobError(Exception):
@@ -83,4 +85,10 @@ class Stopped(PalisadeError):
 
 
 class LockLost(PalisadeError):
-    """You no longer hold the lock, or never held it. Stop using the resource that the lock protects."""
+    """You no longer hold the lock, or never held it. Stop using the resource that the lock protects.
+
+    If no renewal was confirmed in time, `loss_cause` says why: an access token or a certificate was `"rejected"`, this
+    process was `"paused"`, or the cluster was `"unreachable"`. After any other loss, it is None.
+    """
+
+    loss_cause: LossCause | None = None

@@ -13,7 +13,7 @@ import weakref
 from collections.abc import Callable, Iterator
 
 from ._background import Mailbox, start
-from ._delivery import MAX_SILENCE, Delivery, describe_error, no_answer, wait_for_result
+from ._delivery import MAX_SILENCE, Delivery, broken_by, wait_for_result
 from ._nodes import NoAnswer
 from ._sockets import shut_down
 
@@ -55,7 +55,7 @@ def _read(body: Iterator[bytes]) -> Iterator[bytes | Exception]:
         yield from filter(None, body)
         yield b""
     except Exception as error:
-        yield error if isinstance(error, NoAnswer) else no_answer(describe_error(error))
+        yield error if isinstance(error, NoAnswer) else broken_by(error)
 
 
 def _pass_on(

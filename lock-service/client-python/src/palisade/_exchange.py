@@ -17,7 +17,7 @@ from ._delivery import (
     Delivery,
     Response,
     Target,
-    describe_error,
+    broken_by,
     no_answer,
 )
 from ._nodes import NoAnswer, NotConnected
@@ -188,5 +188,5 @@ class Exchange(Reading):
 def failure_of(delivery: Delivery, error: Exception, *, is_connected: bool) -> Exception:
     """A request that has got no connection, or no tunnel, was certainly not sent."""
     if is_connected:
-        return error if isinstance(error, NoAnswer) else no_answer(describe_error(error))
+        return error if isinstance(error, NoAnswer) else broken_by(error)
     return error if isinstance(error, NotConnected) else delivery.not_connected(error)

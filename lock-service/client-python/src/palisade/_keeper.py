@@ -36,6 +36,7 @@ from ._background import (
 from ._call import LONGEST_PAUSE
 from ._connections import close_idle_connections
 from ._delivery import PROBE, Delivery
+from ._diagnosis import Pauses
 from ._errors import PalisadeError, Refused, Unavailable
 from ._lease import Lease, Retry, Ticket
 from ._nodes import SHORTEST_PROBE, NoAnswer, Node, Nodes
@@ -97,6 +98,7 @@ class Keeper:
         # Releasing this wakes the thread. `Mailbox` says why it is no `SimpleQueue`.
         self._bell = _thread.allocate_lock()
         self._next_check = self._next_probe = 0.0
+        self.pauses = Pauses()
         _register_in_child()
 
     def add(self, secret: str, lease: Lease) -> None:
@@ -182,6 +184,7 @@ class Keeper:
 
     def _run(self) -> None:
         self._loop()
+        self.pauses.expect(now(), math.inf)
         # In this order, a lease that is added just now is not missed.
         if not self.leases:
             _keepers.discard(self)
@@ -202,8 +205,10 @@ class Keeper:
             if is_woken or now() >= self._next_check:
                 self._check_leases()
             # Timers do not run while the machine is suspended, so read the clock often.
-            left = min(self._next_check, self._next_probe) - now()
-            is_woken = self._bell.acquire(timeout=max(min(left, CHECK_INTERVAL), SHORTEST_PAUSE))
+            time = now()
+            timeout = max(min(self._next_check - time, self._next_probe - time, CHECK_INTERVAL), SHORTEST_PAUSE)
+            self.pauses.expect(time, time + timeout)
+            is_woken = self._bell.acquire(timeout=timeout)
 
     def _probe_nodes(self) -> None:
         time = now()

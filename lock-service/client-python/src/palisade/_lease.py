@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, Protocol
 
 from ._background import CHECK_INTERVAL, Workers, call_in_thread, now, warn
 from ._block import Block
+from ._diagnosis import Diagnosis, Failure, NotRenewed, Pauses
 from ._errors import JobError, LockLost, PalisadeError, Refused, Stopped, Unavailable
 from ._exchange import LONGEST_OVERTIME
 from ._observer import Observer, Reporter
@@ -92,6 +93,8 @@ class Ticket(NamedTuple):
 
 class Keeping(Protocol):
     """What a lease needs from its `Keeper`."""
+
+    pauses: Pauses
 
     def add(self, secret: str, lease: Lease) -> None: ...
 
@@ -186,6 +189,7 @@ class Lease:
         self._reported_at: float | None = None
         # Why the last failed renewal failed, as a suffix for error messages.
         self._failure = ""
+        self._diagnosis = Diagnosis(0.0, 0.0)
         # Until this time, the caller tries to end the lease, and the keeper does not interfere.
         self._caller_ends_until = 0.0
         # The caller's requests for that. Their time in the client's queue extends it.
@@ -207,7 +211,8 @@ class Lease:
             if time >= self._hold_until:
                 self._loss = f"it was held for longer than its maximum hold of {self.options.maximum_hold} s"
             else:
-                self._loss = f"no node confirmed a renewal in time{self._failure}"
+                reason = self._diagnosis.explain(time, self.options.ttl, self._keeper.pauses)
+                self._loss = self._loss or reason  # Another thread may have run meanwhile.
         if self._loss is not None:
             raise self.loss_error(self._loss)
         return left
@@ -219,7 +224,10 @@ class Lease:
         return str(self.options.locks[0]["name"])
 
     def loss_error(self, reason: str) -> LockLost:
-        return LockLost(f"{self.options.names}: the lock is not held: {reason}")
+        error = LockLost(f"{self.options.names}: the lock is not held: {reason}")
+        if isinstance(reason, NotRenewed):
+            error.loss_cause = reason.cause
+        return error
 
     @property
     def is_lost(self) -> bool:
@@ -291,6 +299,7 @@ class Lease:
         self._position, self._granted = position_of(reply), _tokens(reply["locks"])
         self.attempt, self.previous_attempt = reply.get("attempt"), reply.get("previous_attempt")
         self.deadline, renew_at = self._times(sent, reply)
+        self._diagnosis = Diagnosis(sent, renew_at)
         if now() >= min(renew_at, self.deadline):
             return self.begin_renewal()
         self._schedule_renewal(sent, renew_at)
@@ -406,13 +415,16 @@ class Lease:
 
     def record_failure(self, ticket: Ticket, error: Exception | str, retry_at: float) -> None:
         if self._is_current(ticket):
-            self.note_failure(ticket, error)
+            self._failure = f" ({error})"
             self._schedule_renewal(retry_at, retry_at)
 
-    def note_failure(self, ticket: Ticket, error: Exception | str) -> None:
-        """Keeps the reason for error messages. The renewal may still go on."""
+    def note_attempt(self) -> None:
+        self._diagnosis.has_attempted = True
+
+    def note_failure(self, ticket: Ticket, node: str, failure: Failure) -> None:
+        """Keeps the reason for the message of a loss, which can come before the renewal gives up."""
         if self._is_current(ticket):
-            self._failure = f" ({error})"
+            self._diagnosis.record(node, failure, self.deadline - now())
 
     def _is_current(self, ticket: Ticket) -> bool:
         return ticket.secret == self.secret and ticket.granted is self._granted
@@ -422,6 +434,7 @@ class Lease:
             return  # The reply is too late: the program may already have seen that the lock is lost.
         self._position = position
         self.deadline, renew_at = self._times(sent, renewal)
+        self._diagnosis = Diagnosis(sent, renew_at)
         self._schedule_renewal(sent, renew_at)
         self._keeper.check_by(self.deadline)
 

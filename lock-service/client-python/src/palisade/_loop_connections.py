@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import AsyncGenerator
 
 from ._background import now
-from ._delivery import TIMED_OUT, Delivery, Response, Target, describe_error, no_answer, stream_response
+from ._delivery import TIMED_OUT, Delivery, Response, Target, broken_by, no_answer, stream_response
 from ._exchange import Exchange, Reading, Tunnel, encode_request, encode_tunnel_request, failure_of
 from ._nodes import NoAnswer
 from ._pool import Pool
@@ -127,7 +127,7 @@ class _Connection(asyncio.Protocol):
             if not self._unread:
                 reading.check()
         if isinstance(data := self._unread.popleft(), Exception):
-            raise no_answer(describe_error(data))
+            raise broken_by(data)
         return data
 
     def close(self) -> None:

@@ -42,6 +42,9 @@ class NoAnswer(Exception):
     pause: how long the node asks the client to wait before a retry.
     """
 
+    # Whether one side has not accepted the certificate of the other.
+    is_rejected = False
+
     def __init__(self, reason: str, maybe_arrived: bool, is_permanent: bool = False, pause: float = 0.0) -> None:
         super().__init__(reason)
         self.maybe_arrived, self.is_permanent, self.pause = maybe_arrived, is_permanent, pause

@@ -23,8 +23,8 @@ from ._delivery import (
     Response,
     Target,
     append_piece,
+    broken_by,
     describe_error,
-    no_answer,
     stream_response,
     wait_for_result,
 )
@@ -215,4 +215,4 @@ def _failure_of(delivery: Delivery, error: Exception) -> NoAnswer:
         return delivery.refused_by_proxy(str(error))
     reason = TIMED_OUT if isinstance(error, httpx.TimeoutException) else describe_error(error)
     is_unconnected = isinstance(error, (httpx.ConnectError, httpx.ConnectTimeout, httpx.InvalidURL))
-    return delivery.not_connected(error, reason) if is_unconnected else no_answer(reason)
+    return delivery.not_connected(error, reason) if is_unconnected else broken_by(error, reason)

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from ._background import now
 from ._call import ATTEMPT, LONGEST_ATTEMPT
-from ._errors import Refused, Unavailable
+from ._diagnosis import CLUSTER, Failure
+from ._errors import PalisadeError, Refused, Unavailable
 from ._lease import Lease, Ticket
-from ._request import Json, Request, position_of
+from ._request import CREDENTIAL_IS_REJECTED, Json, Request, position_of
 
 # A node refuses a request with more leases, or if the names of their locks are longer together.
 MAX_LEASES, MAX_HELD_BYTES = 1024, 1 << 20
 # How long after a failed renewal was sent the next one begins.
 RETRY_INTERVAL = 0.5
+OLD_REPLY = "the reply is older than an earlier one"
 
 
 def gather_batches(leases: list[Lease], time: float) -> list[list[Ticket]]:
@@ -65,6 +67,7 @@ class Renewal:
             urgent=min(ticket.until for ticket in tickets),
             attempt=_attempt_time(tickets, full_requests),
             check_stop=self._fill_request,
+            on_failure=self._note_failure,
             after=min(ticket.position for ticket in tickets),
         )
 
@@ -75,27 +78,34 @@ class Renewal:
         for ticket, result in zip(self._tickets, results, strict=True):
             if position <= ticket.position:
                 # This harms no other lease, because only this one may be from before a restore.
-                ticket.lease.record_failure(ticket, "the reply is older than an earlier one", retry_at)
+                ticket.lease.note_failure(ticket, CLUSTER, Failure(OLD_REPLY, False))
+                ticket.lease.record_failure(ticket, OLD_REPLY, retry_at)
             elif result.get("problem") is not None:
-                ticket.lease.record_refusal(ticket, Refused(result["problem"]), retry_at)
+                error = Refused(result["problem"])
+                ticket.lease.note_failure(ticket, CLUSTER, Failure(str(error), error.code in CREDENTIAL_IS_REJECTED))
+                ticket.lease.record_refusal(ticket, error, retry_at)
             else:
                 ticket.lease.record_renewal(ticket, self._sent, position, result["renewal"])
 
     def record_error(self, error: Exception) -> None:
         retry_at = self._sent + RETRY_INTERVAL
+        if not isinstance(error, PalisadeError):
+            self._note_failure(CLUSTER, Failure(repr(error), False))
         for ticket in self._tickets:
             if isinstance(error, Refused) and len(self._tickets) == 1:
                 ticket.lease.record_refusal(ticket, error, retry_at)
             else:
                 ticket.lease.record_failure(ticket, error, retry_at)
 
+    def _note_failure(self, node: str, failure: Failure) -> None:
+        for ticket in self._tickets:
+            ticket.lease.note_failure(ticket, node, failure)
+
     def _fill_request(self) -> None:
         """Runs before each attempt, and leaves out the leases that were released or lost meanwhile."""
-        if self.request.failure is not None:
-            # A lock can be lost before the request gives up, and `LockLost` should say why.
-            for ticket in self._tickets:
-                ticket.lease.note_failure(ticket, self.request.failure)
         self._tickets = [ticket for ticket in self._tickets if ticket.lease.needs_renewal(ticket)]
+        for ticket in self._tickets:
+            ticket.lease.note_attempt()
         secrets = [ticket.secret for ticket in self._tickets]
         if not secrets:
             raise Unavailable("no lease is left to renew")

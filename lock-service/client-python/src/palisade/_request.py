@@ -14,6 +14,7 @@ from typing import Any
 from urllib.parse import parse_qsl
 
 from ._background import now
+from ._diagnosis import Failure
 from ._errors import Unavailable
 
 Json = dict[str, Any]
@@ -23,6 +24,7 @@ Position = tuple[int, ...]
 LONGEST_WAIT = 24 * 3600.0
 LEASE_IS_GONE = ("lease_ended", "lease_not_found")
 NOT_HELD = (*LEASE_IS_GONE, "token_stale")
+CREDENTIAL_IS_REJECTED = ("unauthenticated", "forbidden")
 # The routes that grant locks.
 GRANTING = ("/v1/acquire", "/v1/start")
 # The routes that use a lease that already exists.
@@ -71,6 +73,8 @@ class Request:
     wait: float = 0.0
     # Called before each delivery, and regularly during a long request. It may raise an exception to end the call.
     check_stop: Callable[[], object] = lambda: None
+    # Called with the node's URL after each delivery that has failed or was rejected.
+    on_failure: Callable[[str, Failure], object] = lambda *_: None
     # The position of an earlier reply. Nothing else tells one renewal or update of a lease from the next.
     after: Position = ()
     # The lock that the reply to an update must name.

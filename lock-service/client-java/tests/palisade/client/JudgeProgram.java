@@ -81,7 +81,8 @@ final class JudgeProgram {
         try {
             print(Map.of("id", request.get("id"), "ok", execute(request)));
         } catch (Exception error) {
-            print(Map.of("id", request.get("id"), "error", kind(error), "message", error.toString()));
+            String cause = error instanceof LockLostException loss ? loss.lossCause().map(it -> word(it)).orElse("") : "";
+            print(Map.of("id", request.get("id"), "error", kind(error), "message", error.toString(), "loss_cause", cause));
         }
     }
 

@@ -95,7 +95,7 @@ class Call {
     private boolean isRenewal;
     private boolean isRelease;
     private BooleanSupplier isNeeded = () -> true;
-    private Consumer<String> onFailure;
+    private Consumer<FailedAttempt> onFailure = _ -> {};
     private String traceparent;
 
     private final Map<String, String> failures = new LinkedHashMap<>();
@@ -199,8 +199,8 @@ class Call {
         return this;
     }
 
-    /** Sets a listener that learns after each failed delivery why no node has served the request so far. */
-    Call onFailure(Consumer<String> listener) {
+    /** Sets a listener that learns of each attempt that has failed or was rejected. */
+    Call onFailure(Consumer<FailedAttempt> listener) {
         onFailure = listener;
         return this;
     }
@@ -266,9 +266,6 @@ class Call {
                         slowNode = ++slowAnswers == SLOW_ANSWERS ? node : null;
                     }
                     pause = reply == null ? 0 : handleError(node, reply.status(), answer);
-                    if (onFailure != null) {
-                        onFailure.accept(finalError().getMessage());
-                    }
                 } finally {
                     endTurn();
                 }
@@ -383,6 +380,7 @@ class Call {
             }
             maybeApplied |= !(error instanceof Exchange.NotConnected);
             recordFailure(node, reason(error), limit);
+            onFailure.accept(new FailedAttempt(node.url, reason(error), isUntrusted || wantsCertificate(causeOf(error))));
             if (!isRenewal && wait == 0) {
                 // If the timer fired late, this process was busy. That time does not count against the cluster.
                 long late = Math.max(now() - sent - limit, 0);
@@ -405,17 +403,17 @@ class Call {
     private long handleError(Node node, int status, Map<String, Object> answer) {
         untrustedInRow = 0;
         String code = Json.text(answer, "code");
-        String reason = detail(answer) + " (" + code + ")";
+        String reason = code != null ? detail(answer) + " (" + code + ")" : switch (status) {
+            case 421 -> PEER_PORT_HINT;
+            case 407 -> PROXY_PASSWORD_HINT;
+            default -> "HTTP " + status + ", not from Palisade";
+        };
+        onFailure.accept(new FailedAttempt(node.url, reason, FailedAttempt.rejectsCredential(code)));
         hasNodeError |= code != null;
         keepsToken &= !"unauthenticated".equals(code) && !"issuer_unavailable".equals(code);
         if (code == null) {
             // Status 421 comes from the port that nodes use for each other. That port executes no client requests.
             maybeApplied |= status != 421;
-            reason = switch (status) {
-                case 421 -> PEER_PORT_HINT;
-                case 407 -> PROXY_PASSWORD_HINT;
-                default -> "HTTP " + status + ", not from Palisade";
-            };
         } else if (code.equals("unauthenticated") && rejections.shouldRetry(token, cluster)) {
             rejection = answer;
         } else if (!Boolean.TRUE.equals(answer.get("retryable")) || code.equals("held_back")
@@ -508,7 +506,7 @@ class Call {
         if (cause instanceof Connection.TunnelRefused refusal) {
             return refusal.status == 407 ? PROXY_PASSWORD_HINT : message;
         }
-        if (cause instanceof SSLException && message.matches(".*(certificate_required|bad_certificate|unknown_ca).*")) {
+        if (wantsCertificate(cause)) {
             return "it requires a valid client certificate: see certificate(...) (" + message + ")";
         }
         boolean isTimeout = cause instanceof SocketTimeoutException;
@@ -522,6 +520,11 @@ class Call {
             return "no response in time";
         }
         return isCut(error) ? "the connection was closed" : message;
+    }
+
+    private static boolean wantsCertificate(Throwable cause) {
+        return cause instanceof SSLException
+                && String.valueOf(cause.getMessage()).matches(".*(certificate_required|bad_certificate|unknown_ca).*");
     }
 
     private static boolean isCut(IOException error) {

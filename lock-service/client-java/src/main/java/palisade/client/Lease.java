@@ -78,6 +78,8 @@ class Lease {
     private String position;
     /** Why the lease can no longer be used, or null. Once set, it never changes. */
     private String loss;
+    /** Set with {@code loss} if no renewal was confirmed in time. Otherwise null. */
+    private LossCause lossCause;
     private boolean isReported;
     private boolean isReleased;
     /** Whether the lease must expire instead of being revoked. */
@@ -97,6 +99,7 @@ class Lease {
     /** The lease's entry in the request that is renewing it, or null. The results of other requests do not count. */
     private Renewal.Entry renewal;
     private String failure = "";
+    private Diagnosis diagnosis = new Diagnosis(0, 0);
 
     Lease(Cluster cluster, LockRequest options) {
         this.cluster = cluster;
@@ -213,9 +216,11 @@ class Lease {
     }
 
     private long check(long now) {
-        if (now >= deadline) {
+        if (loss == null && now >= deadline) {
             // The loss is final, even if a renewal succeeds later.
-            markLost("no node confirmed a renewal in time" + failure);
+            Diagnosis.Verdict verdict = diagnosis.explain(now, ttl, cluster.renewals.pauses);
+            lossCause = verdict.cause();
+            markLost("no node confirmed a renewal in time: " + verdict.text());
         } else if (now >= holdUntil) {
             markLost("it was held for longer than its maximum hold of " + maximumHold + " ms");
         }
@@ -226,7 +231,7 @@ class Lease {
     }
 
     private LockLostException lostError(String reason) {
-        return new LockLostException(names() + ": the lock is not held: " + reason);
+        return new LockLostException(names() + ": the lock is not held: " + reason, lossCause);
     }
 
     /** Whether the lock was lost. A release is not a loss. */
@@ -361,10 +366,14 @@ class Lease {
         }
     }
 
+    synchronized void noteAttempt(Renewal.Entry entry) {
+        diagnosis.hasAttempted |= entry == renewal;
+    }
+
     /** Keeps the reason for the message of a loss, which can come before the request gives up. */
-    synchronized void noteFailure(Renewal.Entry entry, String reason) {
+    synchronized void noteFailure(Renewal.Entry entry, FailedAttempt attempt) {
         if (entry == renewal) {
-            failure = " (" + reason + ")";
+            diagnosis.record(attempt, deadline - now());
         }
     }
 
@@ -412,6 +421,7 @@ class Lease {
         renewAt = sent + Math.max(Math.min(renewAfter, confirmedTtl / 3), confirmedTtl / 20);
         joinAt = sent + (renewAt - sent) / 2;
         failure = "";
+        diagnosis = new Diagnosis(sent, renewAt);
     }
 
     static boolean isLeaseGone(PalisadeException error) {

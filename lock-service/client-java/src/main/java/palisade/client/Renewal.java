@@ -88,7 +88,8 @@ final class Renewal {
         Call call = new Call(cluster, "/v1/renew", body).renewal(attemptTimeout()).until(until).urgent(urgent)
                 .expecting(this::isAnsweredBy)
                 .onlyWhile(() -> entries.stream().anyMatch(entry -> entry.lease.needsRenewal(entry)))
-                .onFailure(reason -> entries.forEach(entry -> entry.lease.noteFailure(entry, reason)));
+                .onFailure(this::noteFailure);
+        entries.forEach(entry -> entry.lease.noteAttempt(entry));
         try {
             Map<String, Object> answer = call.answer();
             List<Map<String, Object>> results = resultsOf(answer);
@@ -97,11 +98,16 @@ final class Renewal {
                 Entry entry = entries.get(at);
                 Map<String, Object> result = results.get(at);
                 if (result.get("renewal") == null) {
-                    fail(entry, Call.refused(Json.object(result.get("problem")), false));
+                    RefusedException error = Call.refused(Json.object(result.get("problem")), false);
+                    boolean isRejected = FailedAttempt.rejectsCredential(error.code());
+                    entry.lease.noteFailure(entry, new FailedAttempt(null, error.getMessage(), isRejected));
+                    fail(entry, error);
                 } else if (Question.isLater(position, entry.after)) {
                     entry.lease.endRenewal(entry, call.sent(), Json.object(result.get("renewal")), position);
                 } else {
-                    entry.lease.failRenewal(entry, "the response is older than the last one", false, retryAt());
+                    String reason = "the response is older than the last one";
+                    entry.lease.noteFailure(entry, new FailedAttempt(null, reason, false));
+                    entry.lease.failRenewal(entry, reason, false, retryAt());
                 }
             }
         } catch (PalisadeException error) {
@@ -111,9 +117,14 @@ final class Renewal {
                 fail(error.getMessage()); // The error of a batch is about no single lease.
             }
         } catch (InterruptedException | RuntimeException | Error error) {
+            noteFailure(new FailedAttempt(null, error.toString(), false));
             fail(error.toString());
             throw error;
         }
+    }
+
+    private void noteFailure(FailedAttempt attempt) {
+        entries.forEach(entry -> entry.lease.noteFailure(entry, attempt));
     }
 
     /** Lets all leases join another request. */

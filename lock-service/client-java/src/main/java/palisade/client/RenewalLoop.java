@@ -24,6 +24,7 @@ final class RenewalLoop {
     final Set<Lease> leases = ConcurrentHashMap.newKeySet();
     /** Those of them that have a listener for their loss. */
     private final Set<Lease> listening = ConcurrentHashMap.newKeySet();
+    final Pauses pauses = new Pauses();
     private final Cluster cluster;
     private final Semaphore endedRenewals = new Semaphore(0);
     private boolean isRunning;
@@ -66,6 +67,7 @@ final class RenewalLoop {
         neededAt = isBusy ? now() : neededAt;
         isRunning = isBusy || !cluster.isClosed && now() < neededAt + MAX_IDLE_TIME;
         if (!isRunning) {
+            pauses.expect(now(), Pauses.NEVER);
             cluster.threads.endReserve();
         }
         return isRunning;
@@ -76,6 +78,8 @@ final class RenewalLoop {
             long next = now() + MAX_PAUSE;
             try {
                 next = Math.min(next, lookAfterLeases());
+                long now = now();
+                pauses.expect(now, Math.max(next, now + MIN_PAUSE));
                 cluster.threads.startWaitingListeners();
                 // This starts the health checks that are due, for example of nodes at which requests wait.
                 cluster.nodes.forEach(node -> node.avoidUntil(cluster));
