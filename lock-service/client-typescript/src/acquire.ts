@@ -135,7 +135,8 @@ async function acquireWithRetries(
         mustTry = queueAt > lastQueueAt && !cluster.hasClosed(wanted.closing);
         if (mustTry) continue;
         const isHopeless = cluster.hasClosed(wanted.closing) || (wanted.isJob && cluster.isMisconfigured);
-        if (!wanted.throughOutages || left <= 0 || isHopeless) throw outage;
+        if (!wanted.throughOutages || left <= 0 || isHopeless)
+          throw error.tokenRejection ? new RefusedError(error.tokenRejection, outage.maybeApplied) : outage;
         // A job waits by default, so a wrong address must not go unnoticed.
         if (isFirst && wanted.isJob) warn(`${wanted.names.join()}: still trying: ${error.message}`);
         else log("still trying: %s", error.message);
@@ -235,7 +236,11 @@ async function requestLocks(
 
 /** A request that is in the queue may have been granted since, unless the error is the cluster's decision on it. */
 function throwAsUndecided(error: unknown): never {
-  if (error instanceof UnavailableError) throw new UnavailableError(error.reason, true);
+  if (error instanceof UnavailableError) {
+    const undecided = new UnavailableError(error.reason, true);
+    if (error.tokenRejection) undecided.tokenRejection = error.tokenRejection;
+    throw undecided;
+  }
   if (error instanceof RefusedError && !DECISION_CODES.includes(error.code))
     throw new RefusedError(error.problem, true);
   throw error;

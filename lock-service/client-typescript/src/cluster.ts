@@ -313,7 +313,10 @@ export class Cluster {
     });
     const rejection = [...failures.values()].find((each) => each.rejection)?.rejection;
     if (rejection && !maybeApplied) return new RefusedForNowError(reasons.join("; "), rejection);
-    return new UnavailableError(reasons.join("; ") || "there was no time left to ask a node", maybeApplied);
+    const error = new UnavailableError(reasons.join("; ") || "there was no time left to ask a node", maybeApplied);
+    const refusals = [...failures.values()].map(({ refusal }) => refusal);
+    if (refusals[0] && refusals.every(Boolean)) error.tokenRejection = refusals[0].problem;
+    return error;
   }
 
   /** Whether an access token that was just rejected may be accepted later, or has been replaced meanwhile. */

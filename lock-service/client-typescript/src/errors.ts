@@ -60,6 +60,8 @@ export class UnavailableError extends PalisadeError {
   override name = "UnavailableError";
   /** @internal */
   readonly reason: string;
+  /** @internal Set if every node that was asked has rejected the access token. */
+  declare tokenRejection?: Problem;
 
   constructor(
     reason: string,
