@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
+	"math/rand/v2"
 	"net"
 	"net/http"
 	"net/http/httptrace"
@@ -19,7 +20,12 @@ import (
 	"time"
 )
 
-const longestReply = 16 << 20
+const (
+	longestReply = 16 << 20
+	// A node repeats this header of a request in its response, unless it is of 0.8.0.
+	nonceHeader  = "Palisade-Nonce"
+	foreignReply = "its reply belongs to another request"
+)
 
 // reply has the fields of all answers that this client reads.
 type reply struct {
@@ -121,6 +127,7 @@ func (c *Client) newRequest(
 	request.Header.Set("Palisade-Timeout-Ms", strconv.FormatInt(milliseconds(limit-min(limit/10, time.Second)), 10))
 	if body != nil {
 		request.Header.Set("Content-Type", "application/json")
+		request.Header.Set(nonceHeader, strconv.FormatUint(rand.Uint64(), 16))
 	}
 	if token != "" {
 		request.Header.Set("Authorization", "Bearer "+token)
@@ -160,13 +167,19 @@ func (c *Client) open(
 		}
 		return nil, nil, failure
 	}
-	c.noteLeader(n, response)
-	return response, func() {
+	discard = func() {
 		// With HTTP/2, which the program's transport may use, responses cannot get out of step.
 		if used != nil && response.ProtoMajor < 2 {
 			used.Conn.Close()
 		}
-	}, nil
+	}
+	if nonce := response.Header[nonceHeader]; len(nonce) > 0 && nonce[0] != request.Header.Get(nonceHeader) {
+		discard()
+		response.Body.Close()
+		return nil, nil, &noReply{reason: foreignReply, arrived: true}
+	}
+	c.noteLeader(n, response)
+	return response, discard, nil
 }
 
 // explainFailure says why a request got no response, and whether the node may have received it.
@@ -213,7 +226,7 @@ func (c *Client) send(ctx context.Context, n *node, r *request, body []byte, lim
 	}
 	discard() // The true answer may still arrive on this connection.
 	if answer.isAnswer() || answer.Code != "" {
-		return nil, &noReply{reason: "its reply belongs to another request", arrived: true}
+		return nil, &noReply{reason: foreignReply, arrived: true}
 	}
 	if answer.status == http.StatusProxyAuthRequired {
 		// A faulty proxy may have passed the request on, and delivered the response to another one.

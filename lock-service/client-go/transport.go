@@ -173,7 +173,7 @@ func parseHeaders(given http.Header, hasToken bool) (http.Header, error) {
 		name = http.CanonicalHeaderKey(name)
 		switch name {
 		case "Host", "Content-Length", "Content-Type", "Transfer-Encoding", "Connection", "Accept-Encoding",
-			"Palisade-Timeout-Ms":
+			"Palisade-Timeout-Ms", nonceHeader:
 			return nil, fmt.Errorf("invalid Headers: the client sets %s itself", name)
 		case "Authorization":
 			if hasToken {

@@ -295,6 +295,18 @@ class Both:
         self.call(lock.acquire, wait_for_a_renewal, lock.release, client.close)
         self.assertEqual(set(sent), {"/v1/acquire", "/v1/renew", "/v1/leases/revoke"})
 
+    def test_own_transport_drops_a_response_with_another_nonce_and_its_connection(self):
+        def answer(head, body, connection):
+            nonce = head.partition("palisade-nonce:")[2].split()[0] if connections else "other"
+            connections.append(connection)
+            text = json.dumps(complete(head.split()[1], body, {**GRANT, **LONG})).encode()
+            return response(text, OK + f"palisade-nonce: {nonce}\r\n".encode())
+
+        connections = []
+        lock = self.client(RawServer(self, answer).url, transport=self.recording_transport([])).lock("a", ttl=600)
+        self.call(lock.acquire, lock.release)
+        self.assertNotIn(connections[0], connections[1:])
+
     def test_own_transport_waits_and_watches(self):
         def answer(head, body, connection):
             if "/v1/events" in head:

@@ -17,6 +17,7 @@ export const FAKE_TRANSPORT = Symbol("transport");
 const RESERVED_HEADERS = [
   ...["host", "content-length", "content-type", "transfer-encoding", "connection", "accept-encoding"],
   "palisade-timeout-ms",
+  "palisade-nonce",
 ];
 
 /** `ca` has the CAs to trust, which may come from the environment. `saved` are the addresses of the saved login. */

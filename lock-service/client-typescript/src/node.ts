@@ -1,5 +1,6 @@
 /** Sends requests to one node, and remembers the node's failures. Nothing here retries. */
 
+import { randomUUID } from "node:crypto";
 import { finished, type Readable } from "node:stream";
 
 import { inBackground, now, timers } from "./clock.js";
@@ -24,6 +25,7 @@ const MIN_AVOID_TIME = 500;
 const MAX_AVOID_TIME = 5000;
 const HEALTH_CHECK = { path: "/healthz", limit: HEALTH_CHECK_INTERVAL };
 const MAX_ANSWER_LENGTH = 16 * 1024 * 1024;
+const FOREIGN = "the reply belongs to another request";
 
 /** A delivery failed: the node gave no answer, or an answer that is not final. */
 export class NoAnswer extends Error {
@@ -155,7 +157,7 @@ export class Node {
     if (request.question && !request.question.isAnsweredBy(reply)) {
       response.discard(); // The true answer may still arrive on this connection.
       const isFromPalisade = "position" in reply || "code" in reply || "granted" in reply;
-      if (isFromPalisade) throw new NoAnswer("no response (the reply belongs to another request)", true);
+      if (isFromPalisade) throw new NoAnswer(`no response (${FOREIGN})`, true);
     }
     return { status: response.status, reply };
   }
@@ -189,6 +191,8 @@ export class Node {
         this.startHealthChecks(delivery);
       }, QUEUED_AFTER);
     }
+    // Unlike `randomBytes`, it takes its random bits from a cache.
+    const nonce = body === undefined ? undefined : randomUUID();
     try {
       if (delivery.abortReason) throw delivery.abortReason;
       const response = await this.transport.send({
@@ -196,7 +200,7 @@ export class Node {
         headers: {
           ...this.headers,
           ...headers,
-          ...(body === undefined ? {} : { "content-type": "application/json" }),
+          ...(nonce === undefined ? {} : { "content-type": "application/json", "palisade-nonce": nonce }),
           // The node should answer shortly before the client would close the connection.
           "palisade-timeout-ms": String(Math.max(Math.floor(nodeLimit * 0.9), 1)),
         },
@@ -210,6 +214,10 @@ export class Node {
           delivery.allow(Math.max(limit, Math.min(limit + this.slack.value, maxLimit)));
         },
       });
+      if (response.nonce !== undefined && response.nonce !== nonce) {
+        response.discard();
+        throw new Error(FOREIGN);
+      }
       // Idle clients stay spread over the nodes.
       const isRoutine = isWait === true || path === HEALTH_CHECK.path || path === "/v1/renew";
       if (response.leader === "self") this.onLeading?.();

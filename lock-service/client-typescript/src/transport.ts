@@ -40,6 +40,8 @@ export interface HttpResponse {
   readonly status: number;
   /** The header `palisade-leader`: "self" at the leader, and the leader's id at other nodes. */
   readonly leader?: string | undefined;
+  /** The header `palisade-nonce`, which a node copies from the request, unless it is of 0.8.0. */
+  readonly nonce?: string | undefined;
   readonly body: Readable;
   /** Resets the connection, even if the body has been read. */
   discard(): void;
@@ -122,7 +124,9 @@ export class HttpTransport implements Transport {
       request.on("response", (response) => {
         const { socket, statusCode = 0 } = response;
         const leader = response.headers["palisade-leader"] as string | undefined;
-        resolve({ status: statusCode, leader, body: decompress(response), discard: reset.bind(undefined, socket) });
+        const nonce = response.headers["palisade-nonce"] as string | undefined;
+        const discard = reset.bind(undefined, socket);
+        resolve({ status: statusCode, leader, nonce, body: decompress(response), discard });
       });
       request.on("error", (error) => {
         const isLeaderSearch = isBackground && method === "GET";

@@ -26,6 +26,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 Json = dict[str, Any]
 HEALTH_CHECKS = ("/healthz", "/readyz")
+NONCE = "palisade-nonce"
 PROXY_LOGIN = "Basic " + base64.b64encode(b"me:sesame@+").decode()
 TLS_HANDSHAKE = b"\x16"
 
@@ -51,6 +52,8 @@ class Answer:
     status: int = 200
     raw: Iterable[bytes] = ()
     """The pieces of a whole response, to send instead. The node closes the connection after one of HTTP/1.0."""
+    nonce: str | None = None
+    """The nonce of the request to which this answer really belongs."""
 
 
 DROP = Answer()
@@ -133,6 +136,8 @@ class Nodes:
         self.requests: list[Request] = []
         self.leader: int | None = None
         """The node that responses name as the leader. Without one, they have no such header, as during an election."""
+        self.repeats_nonce = True
+        """Nodes of 0.8.0 do not."""
         self.silent_node: int | None = None
         """The node that answers nothing, not even health checks."""
         self.abandoned_after: list[int] = []
@@ -293,6 +298,8 @@ class Handler(BaseHTTPRequestHandler):
         self.send_header("content-length", str(len(text)))
         if nodes.leader is not None:
             self.send_header("palisade-leader", "self" if nodes.leader == request.node else f"{nodes.leader:016x}")
+        if nodes.repeats_nonce and (nonce := answer.nonce or self.headers[NONCE]):
+            self.send_header(NONCE, nonce)
         self.end_headers()
         self.wfile.write(text)
 

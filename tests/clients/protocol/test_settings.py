@@ -18,7 +18,8 @@ from users import ACQUIRE, LONG_TTL_MS, RENEWED_TTL_MS, Client, User, healthy, p
 PROXIES = ["a:1", "me:sesame@a:1", "https://me:sesame@a:1", "socks5://me:sesame@a:1", "http://me:sesame@a:x"]
 PROXIES += ["http://me:sesame@a:99999", "http://me:1/sesame@a:1", "http://me:sesame/@a", "http://me:sesame@a:1/path"]
 PREFIXES = ("a?b", "a#b", "a b", "a\n", "a\0", "a//b", "//", ".", "./a", "a/./b", "a/..", "a/../b", "a/%2E%2e")
-HEADERS = ("Host", "content-length", "Content-Type", "Transfer-Encoding", "CONNECTION", "Palisade-Timeout-Ms")
+HEADERS = ("Host", "content-length", "Content-Type", "Transfer-Encoding", "CONNECTION")
+PALISADE_HEADERS = ("Palisade-Timeout-Ms", "Palisade-Nonce")
 
 
 @pytest.mark.without("rust")
@@ -30,7 +31,7 @@ def test_wrong_gateway_option_is_named_without_its_secret(user: User) -> None:
         wrong: list[Json] = [
             *({"proxy": url} for url in PROXIES),
             *({"path_prefix": prefix} for prefix in PREFIXES),
-            *({"headers": {name: "sesame"}} for name in (*HEADERS, "", "X: sesame")),
+            *({"headers": {name: "sesame"}} for name in (*HEADERS, *PALISADE_HEADERS, "", "X: sesame")),
             *({"headers": {"X": value}} for value in ("sesame\r\nY: z", "sesame\n", "sesame\0")),
             {"headers": {"authorization": "sesame"}, "token_file": user.token_file("sesame")},
             {"key": key},

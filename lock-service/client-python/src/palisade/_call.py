@@ -150,7 +150,7 @@ class Call:
         status, reply, is_own = response
         if reply.get("code") in ("unauthenticated", "issuer_unavailable"):
             self._keeps_token = False
-        if not is_own and is_from_palisade(reply):
+        if delivery.has_foreign_nonce or (not is_own and is_from_palisade(reply)):
             self.record_failure(delivery, no_answer(FOREIGN))
         elif _is_final(reply):
             self._nodes.record_success(delivery.node)

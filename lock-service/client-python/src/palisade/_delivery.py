@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import random
 import re
 import ssl
 from collections.abc import Callable
@@ -30,6 +31,7 @@ QUEUED_AFTER = 0.1
 USER_AGENT = "palisade-python/0.8.0"
 PROBE = "/healthz"
 LEADER_HEADER = "palisade-leader"
+NONCE_HEADER = "palisade-nonce"
 PROXY_LOGIN = "the proxy returned 407: it requires a valid user and password; set proxy=http://USER:PASSWORD@HOST:PORT"
 TIMED_OUT = "timed out"
 CLOSED = "the connection was closed"
@@ -38,6 +40,10 @@ NOT_HTTP = "the response is not HTTP; perhaps the node serves https"
 FOREIGN = "the reply belongs to another request"
 
 _encode_json = json.JSONEncoder(separators=(",", ":")).encode
+# The program may seed the global generator, and `os.urandom` would release the interpreter for each request.
+_nonces = random.Random()
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_nonces.seed)
 
 
 class Response(NamedTuple):
@@ -82,6 +88,7 @@ class Delivery:
         }
         if self.content is not None:
             self.headers["content-type"] = "application/json"
+            self.headers[NONCE_HEADER] = str(_nonces.getrandbits(64))
         # Some proxies close a plain connection without saying so. And waits must not fill the program's own pool.
         if (self.route.proxy and self.scheme == "http") or (self.route.transport is not None and self.is_long):
             self.headers["connection"] = "close"
@@ -89,6 +96,8 @@ class Delivery:
         self.leader: str | None = None
         # Whether the response is the stream of events that the request asks for.
         self.is_stream = False
+        # Whether the response repeats the nonce of another request. A node of 0.8.0 repeats none.
+        self.has_foreign_nonce = False
         self._connect, self.body_limit = min(limit, LONGEST_CONNECT), min(limit, LONGEST_BODY)
         self._host = self.route.proxy.host if self.route.proxy else node.endpoint.host
         # The program's own transport resolves names itself.
@@ -132,6 +141,7 @@ class Delivery:
 
     def record_headers(self, header: Callable[[str], str | None]) -> None:
         self.leader = header(LEADER_HEADER)
+        self.has_foreign_nonce = header(NONCE_HEADER) not in (None, self.headers.get(NONCE_HEADER))
         self.is_stream = (header("content-type") or "").lower().startswith("text/event-stream")
         if self.is_stream and not self.request.is_stream:
             raise no_answer(FOREIGN)
@@ -144,6 +154,8 @@ class Delivery:
         reply = value if isinstance(value, dict) else {}
         if isinstance(reply.get("lease"), str):
             reply["lease"] = Secret(reply["lease"])
+        if self.has_foreign_nonce:
+            return Response(status, reply, False)
         if is_from_palisade(reply):
             return Response(status, reply, self.request.path != PROBE and is_answer_to(self.request, reply))
         return Response(status, reply, self.request.path == PROBE)

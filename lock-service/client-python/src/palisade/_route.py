@@ -20,7 +20,10 @@ from ._background import warn
 from ._secret import Secret, find_signal_handler, frames_of
 from ._settings import PADDING, load_client_certificate, tls_context
 
-OWN_HEADERS = ("host", "content-length", "content-type", "transfer-encoding", "connection", "palisade-timeout-ms")
+OWN_HEADERS = (
+    *("host", "content-length", "content-type", "transfer-encoding", "connection"),
+    *("palisade-timeout-ms", "palisade-nonce"),
+)
 
 
 class Proxy(NamedTuple):

@@ -354,6 +354,9 @@ class Call {
         token = keepsToken && accepted != null ? accepted : cluster.credentials.token();
         Map<String, String> headers = new LinkedHashMap<>();
         headers.put("palisade-timeout-ms", Long.toString(nodeTimeout(limit)));
+        if (body != null) {
+            headers.put(Exchange.NONCE_HEADER, Long.toHexString(ThreadLocalRandom.current().nextLong()));
+        }
         if (token != null) {
             headers.put("authorization", "Bearer " + token);
         }

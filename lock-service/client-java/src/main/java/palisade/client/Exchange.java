@@ -12,9 +12,11 @@ import java.util.zip.GZIPInputStream;
 /** One HTTP request and its reply. It has no time limit of its own: {@link Transport} aborts it. */
 interface Exchange {
     int MAX_BODY_BYTES = 16 * 1024 * 1024;
+    /** A node repeats this header of a request in its response, unless it is of 0.8.0. */
+    String NONCE_HEADER = "palisade-nonce";
 
     /**
-     * @param isExpected false if the body does not belong to the request
+     * @param isExpected false if the body or the nonce does not belong to the request
      * @param leader what the node says about the leader, or null
      */
     record Reply(int status, Map<String, Object> body, boolean isExpected, String leader) {
@@ -22,7 +24,9 @@ interface Exchange {
         static Reply parse(Transport.Request request, int status, UnaryOperator<String> headers, byte[] bytes) throws IOException {
             try (InputStream stream = unpacked(headers, new ByteArrayInputStream(bytes))) {
                 Map<String, Object> body = readBody(new String(readLimited(stream), StandardCharsets.UTF_8));
-                return new Reply(status, body, request.belongs().test(body), headers.apply(LeaderSearch.HEADER));
+                String nonce = headers.apply(NONCE_HEADER);
+                boolean isForeign = nonce != null && !nonce.equals(request.headers().get(NONCE_HEADER));
+                return new Reply(status, body, !isForeign && request.belongs().test(body), headers.apply(LeaderSearch.HEADER));
             }
         }
 

@@ -19,7 +19,7 @@ import java.util.regex.Pattern;
  */
 record HttpOptions(InetSocketAddress proxy, Map<String, String> headers, String pathPrefix) {
     private static final Set<String> RESERVED_HEADERS = Set.of("host", "content-length", "content-type",
-            "transfer-encoding", "connection", "expect", "upgrade", "palisade-timeout-ms");
+            "transfer-encoding", "connection", "expect", "upgrade", "palisade-timeout-ms", Exchange.NONCE_HEADER);
     private static final Pattern NEEDS_ESCAPE = Pattern.compile("%(?!\\p{XDigit}{2})|[^\\w.~!$&'()*+,;=:@%/-]");
 
     static HttpOptions of(PalisadeClient.Builder options, boolean hasToken) {
