@@ -156,7 +156,6 @@ def test_rejected_token_is_named(holder: Holder, code: str) -> None:
 
 
 @pytest.mark.nodes(2)
-@pytest.mark.without("rust")
 def test_hung_node_does_not_hide_a_rejected_token(holder: Holder) -> None:
     holder.hold(token_file=holder.user.token_file("sesame"))
     holder.user.nodes.silent_node = 1
