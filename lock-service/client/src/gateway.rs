@@ -5,18 +5,19 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hyper::Uri;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
-use lock_api::TIMEOUT_HEADER;
+use lock_api::{NONCE_HEADER, TIMEOUT_HEADER};
 use percent_encoding::percent_decode_str;
 
 use crate::Error;
 
 /// The headers that HTTP or the client needs for itself.
-const OWN_HEADERS: [&str; 6] = [
+const OWN_HEADERS: [&str; 7] = [
     "host",
     "connection",
     "content-length",
     "content-type",
     "transfer-encoding",
+    NONCE_HEADER,
     TIMEOUT_HEADER,
 ];
 
