@@ -16,6 +16,7 @@ use lock_api::{
     TOMBSTONE_WINDOW_MS,
 };
 use tokio::sync::SemaphorePermit;
+use tokio::time::Instant;
 use tower::retry::budget::Budget;
 
 use crate::error::rejects_token;
@@ -397,6 +398,7 @@ impl<'a> Call<'a> {
                 let (local, server) = limit.adapted_to(self);
                 let is_cut_short = remaining < local;
                 let (local, server) = (local.min(remaining), server.min(remaining));
+                let timer_began = Instant::now();
                 let waits = self.waits().then_some(&mut self.turn);
                 let reply = self
                     .transport
@@ -439,12 +441,13 @@ impl<'a> Call<'a> {
                         }
                     }
                     Err(no_reply) => {
-                        // An earlier failure says more about the node than an attempt that had little time.
+                        // An earlier failure says more about the node than the timeout of a shortened attempt.
+                        let says_little = is_cut_short && timer_began.elapsed() >= local;
                         let node = &self.transport.endpoints[endpoint];
                         let earlier = self
                             .failures
                             .iter()
-                            .find(|it| is_cut_short && it.endpoint == *node);
+                            .find(|it| says_little && it.endpoint == *node);
                         let reason = earlier.map_or(no_reply.reason, |it| it.reason.clone());
                         Failure {
                             is_rejected_token: earlier.is_some_and(|it| it.is_rejected_token),
