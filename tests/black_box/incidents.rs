@@ -34,6 +34,17 @@ fn fields(list: &Value, names: &[&str]) -> Vec<String> {
     list.as_array().unwrap().iter().map(line).collect()
 }
 
+/// The access token `billing` may use the locks below `billing/`.
+async fn start_with_billing(nodes: usize) -> Cluster {
+    let cluster = start_with_administrator(nodes).await;
+    let body = add("billing", "lock", Some(&["billing/"]));
+    admin(&cluster, 0)
+        .post(path::TOKENS, &body)
+        .await
+        .expect(200);
+    cluster
+}
+
 async fn lock_once(http: &Http, lock: &str, owner: &str) {
     let granted = Acquire::new(lock).with("owner", owner).granted(http).await;
     granted.release(http).await.expect(200);
@@ -50,12 +61,7 @@ async fn let_expire(http: &Http, lock: &str, owner: &str) {
 
 #[tokio::test]
 async fn record_says_who_held_a_lock_and_why_that_ended() {
-    let cluster = start_with_administrator(3).await;
-    let body = add("billing", "lock", Some(&["billing/"]));
-    admin(&cluster, 0)
-        .post(path::TOKENS, &body)
-        .await
-        .expect(200);
+    let cluster = start_with_billing(3).await;
     let (http, lock) = (cluster.http(1).with_token("billing"), "billing/acme");
     lock_once(&admin(&cluster, 0), "other", "stranger").await;
     lock_once(&http, lock, "first").await;
@@ -254,12 +260,7 @@ async fn watch_since_prints_the_past_and_goes_on() {
 
 #[tokio::test]
 async fn clients_and_the_log_show_who_is_rejected() {
-    let cluster = start_with_administrator(3).await;
-    let body = add("billing", "lock", Some(&["billing/"]));
-    admin(&cluster, 0)
-        .post(path::TOKENS, &body)
-        .await
-        .expect(200);
+    let cluster = start_with_billing(3).await;
     let client = |node, token| {
         cluster
             .http(node)
@@ -331,6 +332,19 @@ async fn clients_of_the_redis_port_are_listed_with_their_library() {
 }
 
 #[tokio::test]
+async fn limit_that_rejects_a_redis_client_is_logged() {
+    let (cluster, port) = redis::start(Cluster::builder(1)).await;
+    cluster.run_palisade("settings leases_max=1", 0).await;
+    let mut client = redis::Client::connect(port, 0).await;
+    for line in ["SET a v NX PX 600000", "SET b v NX PX 600000"] {
+        client.run(line).await;
+    }
+    cluster
+        .until_logged(0, &["rejected a request", "redis", "leases_max"])
+        .await;
+}
+
+#[tokio::test]
 async fn client_with_an_outdated_ca_is_listed_and_logged() {
     let (old, new) = (Authority::create(), Authority::create());
     let folder = tempfile::tempdir().unwrap();
@@ -368,12 +382,7 @@ async fn client_with_an_outdated_ca_is_listed_and_logged() {
 
 #[tokio::test]
 async fn metrics_separate_queue_time_by_access_token() {
-    let cluster = start_with_administrator(1).await;
-    let body = add("billing", "lock", Some(&["billing/"]));
-    admin(&cluster, 0)
-        .post(path::TOKENS, &body)
-        .await
-        .expect(200);
+    let cluster = start_with_billing(1).await;
     let http = cluster.http(0).with_token("billing");
     Acquire::new("billing/a").granted(&admin(&cluster, 0)).await;
     let waited = Acquire::new("billing/a").wait_ms(300).send(&http).await;

@@ -23,6 +23,8 @@ const MAX_LISTED: usize = 5_000;
 /// A client without a connection is listed for this long.
 const LISTED_MS: u64 = 24 * 3_600_000;
 const MAX_LIBRARY_BYTES: usize = 120;
+/// The code of the Redis port's one error for all that can be retried: a quota, a limit, an overload or an election.
+pub const REDIS_RETRY: &str = "loading";
 
 /// The clients of this node.
 #[derive(Default)]
@@ -212,6 +214,7 @@ impl Visitor {
             Forbidden | ModeMismatch | QuotaExceeded | LimitReached | Overloaded | DiskFull => {
                 Some(detail)
             }
+            Other(code) if code == REDIS_RETRY => Some(detail),
             // This text can quote the request, and so a secret.
             InvalidRequest | TooLarge => None,
             _ => return,

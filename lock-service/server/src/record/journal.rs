@@ -30,7 +30,7 @@ pub struct Progress {
     /// When this was written.
     pub written_ms: u64,
     /// Why the spans after `complete_ms` are missing, while the node cannot date its entries.
-    open_gap: Option<GapReason>,
+    pub open_gap: Option<GapReason>,
 }
 
 /// Both lists are sorted by their start.

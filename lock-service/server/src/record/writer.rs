@@ -85,10 +85,9 @@ impl Writer {
                 ended_unix_ms: present.unix_ms,
             });
         }
-        stalls
-            .iter()
-            .cloned()
-            .for_each(|it| new.notes.add_stall(it));
+        for stall in stalls {
+            new.notes.add_stall(stall.clone());
+        }
         let has_news =
             new.progress.last.position != old.progress.last.position || new.notes != old.notes;
         if !has_news
@@ -102,18 +101,8 @@ impl Writer {
         if free_bytes < reserved_bytes / 2
             && let Some(last) = rows.iter().map(|row| row.measure.ended_ms).max()
         {
-            let gaps = new
-                .notes
-                .gaps
-                .iter()
-                .filter(|gap| gap.reason == GapReason::Disk);
-            let continued = gaps.map(|gap| gap.ended_unix_ms).max();
-            let began = continued.filter(|end| end + IDLE_WRITE_MS >= old.progress.complete_ms);
-            new.notes.add_gap(
-                GapReason::Disk,
-                began.unwrap_or(old.progress.complete_ms),
-                last,
-            );
+            new.notes
+                .add_gap(GapReason::Disk, start_of_disk_gap(old), last);
             rows.clear();
         }
         let room = (store.bytes()?.saturating_add(free_bytes)).saturating_sub(reserved_bytes);
@@ -141,9 +130,13 @@ impl Writer {
     pub fn notes(&self, unix_ms: u64) -> Notes {
         let journal = self.open.as_ref().map(|(_, journal)| journal);
         let mut notes = journal.map(|it| it.notes.clone()).unwrap_or_default();
-        if self.has_failed || journal.is_none() {
+        let open_gap = match journal {
+            Some(journal) if !self.has_failed => journal.progress.open_gap.clone(),
+            _ => Some(GapReason::Disk),
+        };
+        if let Some(reason) = open_gap {
             let complete_ms = journal.map_or(0, |it| it.progress.complete_ms);
-            notes.add_gap(GapReason::Disk, complete_ms, unix_ms);
+            notes.add_gap(reason, complete_ms, unix_ms);
         }
         notes
     }
@@ -164,6 +157,22 @@ impl Writer {
             );
         }
     }
+}
+
+/// A gap continues one that has just ended, so that a disk that stays full causes only one.
+fn start_of_disk_gap(journal: &Journal) -> u64 {
+    let gaps = journal
+        .notes
+        .gaps
+        .iter()
+        .filter(|gap| gap.reason == GapReason::Disk);
+    let (last_end, complete_ms) = (
+        gaps.map(|gap| gap.ended_unix_ms).max(),
+        journal.progress.complete_ms,
+    );
+    last_end
+        .filter(|end| end + IDLE_WRITE_MS >= complete_ms)
+        .unwrap_or(complete_ms)
 }
 
 fn open(settings: &Settings) -> Result<(Store, Journal)> {

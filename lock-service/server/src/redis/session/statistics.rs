@@ -4,9 +4,11 @@ use lock_api::ErrorCode;
 
 use super::Session;
 use crate::auth::Caller;
+use crate::connections::clients::REDIS_RETRY;
 use crate::redis::protocol::Reply;
 
 const MAX_FIELD_BYTES: usize = 60;
+const MAX_DETAIL_BYTES: usize = 600;
 
 /// What the client has told with `CLIENT SETINFO`.
 #[derive(Default)]
@@ -31,9 +33,9 @@ impl Library {
 
 impl Session {
     pub(super) fn count(&self, command: &str, reply: &Reply) {
-        let error = match reply {
-            Reply::Error(text) => code_of(text),
-            _ => None,
+        let (error, text) = match reply {
+            Reply::Error(text) => (code_of(text), text.as_str()),
+            _ => (None, ""),
         };
         // While it connects, a library has not said yet who it is, and tries commands that may not exist.
         let is_greeting = matches!(command, "AUTH" | "HELLO" | "CLIENT" | "SELECT");
@@ -44,8 +46,9 @@ impl Session {
         self.visitor
             .count_request(owner.map(|owner| &owner.name), &self.library.text);
         if let Some(code) = error {
-            // A script chooses the text of its errors, which could hold a secret.
-            self.visitor.record_error(&code, "");
+            // A script can choose this text.
+            let detail = &text[..text.floor_char_boundary(MAX_DETAIL_BYTES)];
+            self.visitor.record_error(&code, detail);
         }
     }
 }
@@ -56,7 +59,7 @@ fn code_of(error: &str) -> Option<ErrorCode> {
         "NOSCRIPT" => None,
         "NOAUTH" | "WRONGPASS" => Some(ErrorCode::Unauthenticated),
         "NOPERM" => Some(ErrorCode::Forbidden),
-        "LOADING" => Some("loading".into()),
+        "LOADING" => Some(REDIS_RETRY.into()),
         _ => Some("error".into()),
     }
 }
