@@ -26,8 +26,8 @@ export class Unreachable extends Error {
 export const isFailedRequest = (error) => error instanceof Problem || error instanceof Unreachable;
 
 function nodes() {
-  const members = (state.cluster?.members ?? []).map((member) => new URL(`${location.protocol}//${member.http_address}`).origin);
-  return [...new Set([state.base, location.origin, ...members])];
+  const members = (state.cluster?.members ?? []).map((member) => URL.parse(`${location.protocol}//${member.http_address}`)?.origin);
+  return [...new Set([state.base, location.origin, ...members.filter(Boolean)])];
 }
 
 export const authorization = (token) => (token ? { authorization: `Bearer ${token}` } : {});

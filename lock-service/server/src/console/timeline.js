@@ -2,7 +2,7 @@
 
 import { h } from './dom.js';
 import { chosenRange, coverageNotes, describeGap, drawRecord, rangeControls } from './record.js';
-import { backLink, chosen } from './route.js';
+import { backLink, chosen, route } from './route.js';
 import { dateBeside, describeStall, endOf, ending, outcome, spanTable } from './spans.js';
 import { state } from './state.js';
 import { listed, oneLine, optionButton } from './widgets.js';
@@ -20,7 +20,10 @@ const LEGEND = { hold: 'hold', loss: 'lost hold', wait: 'wait', 'failed-wait': '
  * @param {string} name
  * @returns {import('./record.js').RecordQuery}
  */
-export const timelineQuery = (by, name) => ({ path: '/v1/record', filter: { [by]: name }, ...chosenRange() });
+export function timelineQuery(by, name) {
+  const cursor = route().options.get('cursor');
+  return { path: '/v1/record', filter: { [by]: name, ...(cursor && { cursor }) }, ...chosenRange() };
+}
 
 /** Draws the part of a time that is within the range. */
 function bar(kind, began, ended, title, { since_unix_ms: first, until_unix_ms: last }) {
@@ -65,14 +68,14 @@ function drawLanes(page, spans, laneName) {
 }
 
 /** Answers who held a lock at the end of the range. */
-function holdersAt(unixMs, page, spans) {
+function holdersAt(unixMs, page, spans, isFirstPage) {
   const holders = spans.filter((span) => span.kind === 'hold' && span.began_unix_ms <= unixMs && (span.ended_unix_ms ?? Infinity) > unixMs);
   if (holders.length > 0) return h('p', null, `At ${date(unixMs)}, it was held by `, listed(holders, (span) => h('b', null, owner(span.owner))), '.');
-  const isUncertain = page.coverage.gaps.some((gap) => gap.ended_unix_ms >= unixMs) || unreadUntil(page) > unixMs;
+  const isUncertain = !isFirstPage || page.coverage.gaps.some((gap) => gap.ended_unix_ms >= unixMs) || unreadUntil(page) > unixMs;
   return h('p', null, `No hold is recorded at ${date(unixMs)}`, isUncertain ? ', but holds of that time may be missing.' : '.');
 }
 
-function drawSpans(page, by, name, until) {
+function drawSpans(page, by, name, { until, filter }) {
   // The record finds all owners whose names begin with this one.
   const spans = [...page.current, ...page.spans].filter((span) => span[by] === name);
   const laneName = by === 'lock' ? 'owner' : 'lock';
@@ -81,10 +84,11 @@ function drawSpans(page, by, name, until) {
   const oldestRow = rows.length < spans.length ? rows.at(-1).ended_unix_ms ?? Infinity : unread ?? 0;
   const stalls = page.coverage.stalls.filter((stall) => stall.ended_unix_ms >= oldestRow);
   return [
-    by === 'lock' && until !== null && until <= state.status.unix_ms && holdersAt(until, page, spans),
-    spans.length === 0 && h('p', { class: 'quiet' }, 'No hold or failed wait is recorded in this range.'),
+    by === 'lock' && until !== null && until <= state.status.unix_ms && holdersAt(until, page, spans, !filter.cursor),
+    filter.cursor && h('p', { class: 'warn' }, 'Later holds and waits are not shown. ', optionButton('cursor', null, 'Show the latest')),
+    spans.length === 0 && !unread && !filter.cursor && !page.has_more_current && h('p', { class: 'quiet' }, 'No hold or failed wait is recorded in this range.'),
     drawLanes(page, spans, laneName),
-    unread && h('p', { class: 'warn' }, `Holds and waits that ended before ${date(unread)} are not loaded. `, optionButton('until', unread, 'Show earlier ones')),
+    unread && h('p', { class: 'warn' }, `Holds and waits that ended before ${date(unread)} are not loaded. `, optionButton('cursor', page.next_cursor, 'Show earlier ones')),
     page.has_more_current && h('p', { class: 'warn' }, 'Not all current holds and waits are shown.'),
     rows.length + stalls.length > 0 && spanTable(rows, stalls, page.coverage, [laneName]),
     rows.length < spans.length && h('p', null, optionButton('rows', 'all', `Show all ${spans.length.toLocaleString('en')} rows`)),
@@ -100,7 +104,7 @@ export function drawTimeline(by, name) {
   const query = timelineQuery(by, name);
   return h('section', { 'aria-label': 'Timeline' },
     h('div', { class: 'heading' }, h('h2', null, 'Timeline'), rangeControls()),
-    drawRecord(query, (page) => drawSpans(page, by, name, query.until)));
+    drawRecord(query, (page) => drawSpans(page, by, name, query)));
 }
 
 export const drawOwner = (_, name) => [backLink(), h('h1', null, name), drawTimeline('owner', name)];

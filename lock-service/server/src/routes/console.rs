@@ -237,7 +237,7 @@ async fn locks(call: Call<Search>) -> Result<Response, Failure> {
         .build_listing(caller.principal(), options.deadline(), move |table| {
             let (mut all, mut all_waited, mut all_delayed) = (0, 0, 0);
             let text = search.text.as_str();
-            let waiters = find_waiters(table, text);
+            let waiters = find_waiters(table, text, &caller);
             let mut ranks: [Vec<Value>; 4] = Default::default();
             for lock in table.lock_summaries() {
                 let waiter = waiters.get(lock.name).copied();
@@ -286,7 +286,11 @@ async fn locks(call: Call<Search>) -> Result<Response, Failure> {
 }
 
 /// For each lock, a waiting owner whose name contains `text`. An exact match is preferred.
-fn find_waiters<'a>(table: &'a LockTable, text: &str) -> BTreeMap<LockName, &'a Owner> {
+fn find_waiters<'a>(
+    table: &'a LockTable,
+    text: &str,
+    caller: &Caller,
+) -> BTreeMap<LockName, &'a Owner> {
     let mut found = BTreeMap::new();
     if text.is_empty() {
         return found;
@@ -298,7 +302,8 @@ fn find_waiters<'a>(table: &'a LockTable, text: &str) -> BTreeMap<LockName, &'a 
         .flat_map(|(waits, owner)| {
             let requests = waits.into_iter().flat_map(|wait| wait.locks);
             requests.map(move |request| (request.lock, owner))
-        });
+        })
+        .filter(|(lock, _)| caller.may(Role::Read, lock.as_str()));
     for (lock, owner) in waits.take(MAX_SEARCHED_WAITS) {
         let known = found.entry(lock).or_insert(owner);
         if owner.as_str().eq_ignore_ascii_case(text) {
