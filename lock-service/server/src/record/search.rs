@@ -56,13 +56,19 @@ impl Selection {
     }
 
     fn has_lock(&self, name: &str) -> bool {
-        let fits = |prefix: &String| name.starts_with(prefix) && (!self.is_exact || name == prefix);
+        let fits =
+            |prefix: &String| begins_with(name, prefix) && (!self.is_exact || name == prefix);
         self.prefixes.iter().any(fits)
     }
 
     fn has_time(&self, measure: Measure) -> bool {
         measure.began_ms <= self.until_ms && self.since_ms <= measure.ended_ms
     }
+}
+
+/// An empty `String` has a dangling pointer, with which `memcmp` takes 300 ns on processors with AVX-512.
+fn begins_with(text: &str, prefix: &str) -> bool {
+    prefix.is_empty() || text.starts_with(prefix)
 }
 
 /// The record, and the lock table at its end.
@@ -126,7 +132,7 @@ impl Source<'_> {
             return Ok(());
         }
         let names = Names::new(&locks, &parties);
-        let has_owner = |(owner, _): &(&str, &str)| owner.starts_with(&selection.owner_prefix);
+        let has_owner = |(owner, _): &(&str, &str)| begins_with(owner, &selection.owner_prefix);
         visit(&Opened {
             lines: names.lines(block.summary, &self.store.part(block, Part::Measures)?)?,
             has_lock: names
