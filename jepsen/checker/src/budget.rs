@@ -21,7 +21,7 @@ impl Budget<'_> {
     };
 }
 
-/// The limit that ended a check before it reached a verdict.
+/// Why a history is neither valid nor invalid: a limit ended the check, or the history shows nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum UnknownReason {
     #[error("not decided within {limit} steps; allow more, or record shorter histories")]
@@ -38,4 +38,9 @@ pub enum UnknownReason {
     Stopped,
     #[error("{calls} calls are pending at once, more than the {limit} that the search can track")]
     TooConcurrent { calls: usize, limit: usize },
+    /// See [`AnyModel::find_missing_observation`](crate::models::AnyModel::find_missing_observation).
+    #[error(
+        "nothing was observed, because no {missing} succeeded; record a history in which one does"
+    )]
+    NothingObserved { missing: &'static str },
 }

@@ -132,6 +132,9 @@ pub enum FailMeaning {
     /// A failure proves that the system had a reason to fail at some moment between invocation and completion. The
     /// model checks this reason. For example, a failed compare-and-set saw another value.
     Observation,
+    /// Like `DidNotHappen`, except that a `release` that failed because its lock was not held is an observation.
+    /// Without it, a lock that its holder has lost would go unnoticed.
+    ObservationOfLoss,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -336,6 +339,10 @@ impl History {
 
     pub fn operation(&self, id: OperationId) -> &Operation {
         &self.operations[id.0 as usize]
+    }
+
+    pub fn has_success(&self) -> bool {
+        self.operations.iter().any(|it| it.answer().is_some())
     }
 
     pub fn fail_meaning(&self) -> FailMeaning {

@@ -13,7 +13,7 @@ pub enum Verdict {
         linearization: Vec<LinearizedCall>,
     },
     Invalid(Box<Violation>),
-    /// The check reached one of its limits first.
+    /// The check reached one of its limits first, or the history shows nothing.
     Unknown(UnknownReason),
 }
 

@@ -295,7 +295,7 @@ pub(crate) struct ReportArguments {
 #[command(after_help = "\
 Exit status:
   0  all histories are valid       1  a history is invalid
-  2  none is invalid, but one could not be decided within the limits
+  2  none is invalid, but one has no observation, or could not be decided within the limits
   3  an argument or an input cannot be used (and no history is invalid)
 
 With several files, each result is printed on one line. Check a single file for an explanation.")]
@@ -334,7 +334,8 @@ pub(crate) struct CheckArguments {
     pub(crate) ignore: Vec<String>,
 
     /// What a failed operation means: did-not-happen, which says nothing about the state, or observation, a rejection
-    /// because of the state, which the model checks [default: did-not-happen; observation for etcd logs]
+    /// because of the state, which the model checks [default: did-not-happen, except for a release that failed as not-held;
+    /// observation for etcd logs]
     #[arg(long, value_name = "MEANING", value_parser = parse_fail_meaning)]
     pub(crate) fail: Option<FailMeaning>,
 

@@ -88,7 +88,7 @@ struct Events {
 impl Format {
     pub fn fail_meaning(self) -> FailMeaning {
         match self {
-            Format::Edn | Format::JsonLines | Format::Csv => FailMeaning::DidNotHappen,
+            Format::Edn | Format::JsonLines | Format::Csv => FailMeaning::ObservationOfLoss,
             Format::Etcd => FailMeaning::Observation,
         }
     }

@@ -5,7 +5,7 @@ use strum::VariantArray;
 
 use super::{Data, DataType, Locks};
 use crate::witness::{LogDump, WitnessReport, witness};
-use crate::{Budget, History, Malformed, Model, Report, Value, check};
+use crate::{Budget, History, Malformed, Model, Report, UnknownReason, Value, check};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AnyModel {
@@ -41,6 +41,20 @@ impl AnyModel {
             AnyModel::Data(model) => check(model, history, budget),
             AnyModel::Locks(model) => check(model, history, budget),
         }
+    }
+
+    /// Says why a linearizable history shows nothing about its system: no response depends on the state. Even a system
+    /// that loses every write, or grants no lock, produces such a history.
+    pub fn find_missing_observation(
+        &self,
+        history: &History,
+    ) -> Result<Option<UnknownReason>, Malformed> {
+        let missing = match self {
+            _ if !history.has_success() => Some("operation"),
+            AnyModel::Data(model) => model.find_missing_observation(history),
+            AnyModel::Locks(_) => (!Locks::has_grant(history)?).then_some("acquire"),
+        };
+        Ok(missing.map(|missing| UnknownReason::NothingObserved { missing }))
     }
 
     pub fn witness(&self, history: &History, log: &LogDump) -> Result<WitnessReport, Malformed> {

@@ -121,6 +121,22 @@ impl Data {
         Some((self.clone().with_initial(seen.clone()), number))
     }
 
+    /// Names the functions that show the content, if the history has no such response.
+    pub(super) fn find_missing_observation(&self, history: &History) -> Option<&'static str> {
+        let reader = self.data_type.functions()[0];
+        let is_observation = |operation: &Operation| match &*operation.function {
+            "cas" if has_failed(history, operation) == Some(true) => {
+                history.error(operation).is_none()
+            }
+            function => (function == reader || function == "cas") && operation.answer().is_some(),
+        };
+        match self.data_type {
+            _ if history.operations().iter().any(is_observation) => None,
+            DataType::CasRegister => Some("read or cas"),
+            _ => Some(reader),
+        }
+    }
+
     /// The content that a read answered. For sets, lists, counters and `kv`, `nil` means the initial content.
     fn content(&self, answer: &Value) -> Result<Value, &'static str> {
         match (self.data_type, answer) {

@@ -246,7 +246,7 @@ fn check_transactions_agrees_with_brute_force() {
     for seed in test_support::properties::seeds(30_000) {
         let all = random_transactions(&mut StdRng::seed_from_u64(seed));
         let report = check_transactions(&history(&all)).unwrap();
-        if report.transactions == 0 {
+        if report.reads == 0 && report.anomalies.is_empty() {
             continue;
         }
         let mut levels = 0;

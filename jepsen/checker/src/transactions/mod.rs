@@ -37,7 +37,7 @@ use std::collections::{BTreeSet, HashSet};
 use itertools::Itertools;
 use strum::{Display, EnumString, VariantArray};
 
-use crate::{Conclusion, History, Malformed, OperationId};
+use crate::{Conclusion, History, Malformed, OperationId, UnknownReason};
 
 use lists::Lists;
 pub use steps::ASK_ELLE;
@@ -147,6 +147,8 @@ pub struct Anomaly {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TransactionReport {
     pub transactions: usize,
+    /// How many reads of lists the successful transactions made.
+    pub reads: usize,
     /// The anomalies, the worst first: those that even the weakest levels forbid. No transaction is part of two cycles.
     /// The list has at most [`MOST_ANOMALIES`] of each kind.
     pub anomalies: Vec<Anomaly>,
@@ -172,6 +174,9 @@ impl TransactionReport {
                 Conclusion::Unknown("no transaction succeeded".to_owned())
             }
             _ if self.forbidden_by(isolation).next().is_some() => Conclusion::Fail,
+            _ if self.reads == 0 => {
+                Conclusion::Unknown(UnknownReason::NothingObserved { missing: "read" }.to_string())
+            }
             Some(why) if isolation >= Isolation::SnapshotIsolation => {
                 Conclusion::Unknown(format!("{why}; read each list more often"))
             }
@@ -214,6 +219,7 @@ pub fn check_transactions(history: &History) -> Result<TransactionReport, Malfor
     let transactions = lists.transactions.iter();
     Ok(TransactionReport {
         transactions: transactions.filter(|it| it.took_effect).count(),
+        reads: lists.lists.iter().map(|list| list.reads.len()).sum(),
         anomalies: anomalies.collect(),
         lists_with_unread_appends: lists
             .lists

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, anyhow};
 use itertools::Itertools;
 use jepsen_checker::format::{Format, has_csv_header};
 use jepsen_checker::{History, Operation, Value};
@@ -45,11 +45,10 @@ pub(crate) fn model(history: &History) -> Result<Model> {
         .iter()
         .map(|operation| &*operation.function)
         .collect();
-    if functions.is_empty() {
-        bail!("the history has no operations; name the model with --model");
-    }
     let has_all = |(_, known): &&(&str, &[&str])| functions.iter().all(|it| known.contains(it));
     let name = match functions.iter().exactly_one() {
+        // Every model gives the verdict `unknown`.
+        _ if functions.is_empty() => Some("register"),
         Ok(&"read") => find_model_of_reads(history),
         _ => MODELS.iter().find(has_all).map(|(name, _)| *name),
     };
@@ -125,7 +124,7 @@ mod tests {
             (&["read", "add"], None),
             (&["acquire", "release"], None),
             (&["read", "put"], None),
-            (&[], None),
+            (&[], Some("register")),
         ] {
             let lines: String = (0..)
                 .zip(functions)

@@ -2,27 +2,14 @@
 
 use std::collections::{HashMap, HashSet};
 
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Result, anyhow, bail};
 use itertools::Itertools;
 use jepsen_checker::format::{Doubt, UnclearField};
 use jepsen_checker::lock_operation::{Holder, LockAnswer, LockFunction, LockReader, is_nothing};
 use jepsen_checker::models::{AnyModel, Locks};
-use jepsen_checker::{
-    Event, EventIndex, EventKind, History, Operation, OperationOutcome, Value, Violation,
-};
+use jepsen_checker::{Event, EventIndex, EventKind, History, OperationOutcome, Value, Violation};
 
 use crate::history::indexed_events;
-
-/// Refuses a history without events, or one in which no operation has an outcome: every model allows it.
-pub(super) fn refuse_empty(history: &History) -> Result<()> {
-    let operations = history.operations();
-    let is_open = |operation: &Operation| operation.outcome == OperationOutcome::Info;
-    ensure!(!history.events().is_empty(), "the history is empty");
-    if !operations.is_empty() && operations.iter().all(is_open) {
-        bail!("no operation ends with `ok` or `fail`, so there is nothing to check");
-    }
-    Ok(())
-}
 
 /// Refuses transactions that use the same list under different keys: each key may or may not have its own lists.
 pub(super) fn refuse_lists_of_several_keys(history: &History, ignored: &[String]) -> Result<()> {

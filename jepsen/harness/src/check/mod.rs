@@ -8,14 +8,16 @@ use std::io::{ErrorKind, Write};
 use std::path::Path;
 use std::time::Instant;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use itertools::Itertools;
 use jepsen_checker::bank::constant_total;
 use jepsen_checker::format::{Format, Order, OrderDoubt, Reading, TimeUnit};
 use jepsen_checker::models::{AnyModel, Locks};
 use jepsen_checker::transactions::{Isolation, TransactionReport, check_transactions};
 use jepsen_checker::witness::{LogDump, WitnessReport, WitnessVerdict};
-use jepsen_checker::{Budget, CheckReport, Conclusion, History, Report, Verdict, explain, html};
+use jepsen_checker::{
+    Budget, CheckReport, Conclusion, History, Report, UnknownReason, Verdict, explain, html,
+};
 
 use crate::arguments::{CheckArguments, Model};
 use crate::command::{self, error_text, message, printable};
@@ -104,6 +106,27 @@ impl Decision {
             Decision::Bank(report) => RunVerdict::from(&report.conclusion),
         }
     }
+
+    /// Turns `valid` into `unknown` if the history shows nothing. The checks of transactions and banks do that themselves.
+    fn require_observation(&mut self, model: &AnyModel, history: &History) -> Result<()> {
+        match self {
+            Decision::Search(report) if report.verdict.is_valid() => {
+                if let Some(reason) = model.find_missing_observation(history)? {
+                    report.verdict = Verdict::Unknown(reason);
+                }
+            }
+            // The log shows whether a write was kept, so no read is needed.
+            Decision::Witness(report)
+                if report.verdict == WitnessVerdict::Proven && !history.has_success() =>
+            {
+                let missing = "operation";
+                let reason = UnknownReason::NothingObserved { missing };
+                report.verdict = WitnessVerdict::Unknown(reason.to_string());
+            }
+            _ => {}
+        }
+        Ok(())
+    }
 }
 
 fn check_file(arguments: &CheckArguments, file: &Path) -> Result<Checked> {
@@ -151,7 +174,7 @@ fn check_in_order(
         unclear_fields,
         order_doubt,
     } = read(arguments.time_unit)?;
-    doubts::refuse_empty(&history)?;
+    ensure!(!history.events().is_empty(), "the history is empty");
     let model = match &arguments.model {
         Some(model) => model.clone(),
         None => detect::model(&history)?,
@@ -176,7 +199,7 @@ fn check_in_order(
                 AnyModel::Data(_) => doubts::refuse_ignored_values(&history, model.name())?,
             }
             doubts::refuse_unclear_fields(&unclear_fields, model, &arguments.ignore)?;
-            let decision = check_objects(arguments, model, &history, started)?;
+            let mut decision = check_objects(arguments, model, &history, started)?;
             if matches!(model, AnyModel::Locks(_))
                 && let Some(other) = doubts::with_refusals(model, &history, &arguments.ignore)
             {
@@ -214,6 +237,7 @@ fn check_in_order(
                     }
                 }
             }
+            decision.require_observation(model, &history)?;
             (decision, model.name().to_owned())
         }
     };
@@ -311,16 +335,6 @@ fn print(arguments: &CheckArguments, name: &str, result: &Result<Checked>) -> st
                 };
                 for line in text.trim_end().lines() {
                     writeln!(out, "{}", printable(&abbreviate(line)))?;
-                }
-                let operations = checked.history.operations();
-                if operations
-                    .iter()
-                    .all(|operation| operation.answer().is_none())
-                {
-                    writeln!(
-                        out,
-                        "No operation succeeded, so the history shows next to nothing about the system."
-                    )?;
                 }
             }
         }

@@ -510,13 +510,168 @@ fn check_refuses_what_may_mean_something_else() {
     }
 }
 
+/// Writes operations `PROCESS F ARGUMENT OUTCOME RESULT`, separated by ` / `, as EDN. They take 1 ms each. The result of an
+/// operation that is not `ok` is its error.
+fn sequential(operations: &str) -> String {
+    let mut text = String::new();
+    for (number, operation) in (0_u64..).zip(operations.split(" / ")) {
+        let (process, f, argument, outcome, result) =
+            operation.splitn(5, ' ').collect_tuple().unwrap();
+        let argument = argument.replace('_', " ");
+        let result = match outcome {
+            "ok" => format!(":value {result}"),
+            _ => format!(":value {argument} :error {result}"),
+        };
+        let (common, time) = (
+            format!(":process {process} :f :{f}"),
+            1_800_000_000_000 + 2 * number,
+        );
+        let key = if f == "txn" { "" } else { ":key :a" };
+        text += &format!("{{{common} {key} :type :invoke :value {argument} :time {time}}}\n");
+        text += &format!(
+            "{{{common} {key} :type :{outcome} {result} :time {}}}\n",
+            time + 1
+        );
+    }
+    text
+}
+
+/// Columns: the model, an operation that shows nothing even if it succeeds, and one that observes. `_` in an argument is a
+/// space.
+const OBSERVATIONS: &str = r#"
+    register     | write 1 ok 1                              | read nil ok 1
+    cas-register | write 1 ok 1                              | read nil ok 1
+    cas-register | write 1 ok 1                              | cas [1_2] ok [1 2]
+    kv           | put "x" ok "x"                            | get nil ok "x"
+    set          | add 1 ok 1                                | read nil ok [1]
+    list         | append 1 ok 1                             | read nil ok [1]
+    counter      | add 1 ok 1                                | read nil ok 1
+    queue        | enqueue 1 ok 1                            | dequeue nil ok 1
+    transactions | txn [[:append_1_1]] ok [[:append 1 1]]    | txn [[:r_1_nil]] ok [[:r 1 [1]]]
+    bank:30      | transfer nil ok nil                       | read nil ok {0 30}
+    mutex        | release nil ok {:was_held false}          | acquire nil ok nil
+    owner-mutex  | release nil ok {:was_held false}          | acquire nil ok nil
+    fenced-mutex | release nil ok {:was_held false}          | acquire nil ok 7
+    rw-lock      | release nil ok {:was_held false}          | acquire nil ok nil
+    semaphore:2  | release nil ok {:was_held false}          | acquire nil ok nil
+    multi-lock   | release nil ok {:was_held false}          | acquire nil ok nil
+    lease-lock   | release nil ok {:was_held false}          | acquire {:ttl-ms_900} ok nil
+"#;
+
+const ONLY_FAULTS: &str = "{:process :nemesis :type :info :f :start :value nil}";
+
+#[test]
+fn check_is_unknown_with_every_model_until_something_is_observed() {
+    for cells in rows(OBSERVATIONS) {
+        let (blind, observing) = (format!("0 {}", cells[1]), format!("1 {}", cells[2]));
+        let with_outcome = |operation: &str, outcome| {
+            format!(
+                "{} {outcome} :refused",
+                operation.split_once(" ok ").unwrap().0
+            )
+        };
+        let [failed, open] = ["fail", "info"].map(|it| with_outcome(&observing, it));
+        let folder = folder(&[
+            ("faults", ONLY_FAULTS),
+            (
+                "all-failed",
+                &sequential(&format!("{} / {failed}", with_outcome(&blind, "fail"))),
+            ),
+            (
+                "all-open",
+                &sequential(&format!("{} / {open}", with_outcome(&blind, "info"))),
+            ),
+            ("blind", &sequential(&blind)),
+            ("failed", &sequential(&format!("{blind} / {failed}"))),
+            ("open", &sequential(&format!("{blind} / {open}"))),
+            (
+                "observed",
+                &sequential(&format!("{blind} / {failed} / {observing}")),
+            ),
+        ]);
+        let model = format!("--model {}", cells[0]);
+        for file in [
+            "faults",
+            "all-failed",
+            "all-open",
+            "blind",
+            "failed",
+            "open",
+        ] {
+            let output = check(&folder, &format!("{file} {model}"));
+            assert_said(&output, 2, &["\nunknown: ", " succeeded"]);
+        }
+        assert_said(&check(&folder, &format!("observed {model}")), 0, &[]);
+    }
+}
+
+#[test]
+fn check_is_unknown_without_observations_on_its_page_and_with_a_log() {
+    let log = r#"{"format":"palisade-log","version":1,"first_index":1,"last_index":4}"#;
+    let write = r#"{:process 0 :type :invoke :f :write :value 1 :request "a"}
+        {:process 0 :type :ok :f :write :value 1 :position "3.0"}"#;
+    let entry = r#"{"index":3,"request_id":"a","command":{"write":1}}"#;
+    let folder = folder(&[
+        ("faults", ONLY_FAULTS),
+        ("write", write),
+        ("empty-log", log),
+        ("log", &format!("{log}\n{entry}")),
+    ]);
+    for arguments in ["faults", "faults --log empty-log", "write --html page"] {
+        assert_said(&check(&folder, arguments), 2, &["nothing was observed"]);
+    }
+    let page = std::fs::read_to_string(folder.path().join("page")).unwrap();
+    assert!(page.contains("The verdict is unknown: nothing was observed"));
+    assert_said(
+        &check(&folder, "write --log log"),
+        0,
+        &["proven by the log"],
+    );
+}
+
+/// Columns: the model, the operations, and the exit status.
+const FAILURES: &str = r#"
+    cas-register --fail observation | 0 write 1 ok 1 / 0 cas [2_3] fail nil                              | 0
+    cas-register --fail observation | 0 write 1 ok 1 / 0 cas [2_3] fail :refused                         | 2
+    cas-register                    | 0 write 1 ok 1 / 0 cas [2_3] fail nil                              | 2
+    mutex        | 0 acquire nil ok nil / 0 release nil fail :not-held                                   | 1
+    owner-mutex  | 0 acquire nil ok nil / 0 release nil fail "not_held"                                  | 1
+    fenced-mutex | 0 acquire nil ok 7 / 0 release nil fail "NotHeld"                                     | 1
+    rw-lock      | 0 acquire nil ok nil / 0 release nil fail "not held"                                  | 1
+    semaphore:2  | 0 acquire nil ok nil / 0 release nil fail {:code :not-held}                           | 1
+    multi-lock   | 0 acquire nil ok nil / 0 release nil fail :not-held                                   | 1
+    lease-lock   | 0 acquire {:ttl-ms_900} ok nil / 0 release nil fail :not-held                         | 1
+    lease-lock   | 0 acquire {:ttl-ms_900} ok nil / 0 release nil fail :lease-ended                      | 1
+    lease-lock   | 0 acquire {:ttl-ms_1} ok nil / 0 release nil fail :not-held                           | 0
+    lease-lock   | 0 acquire {:ttl-ms_1} ok nil / 0 release nil fail :lease-ended                        | 0
+    owner-mutex --fail did-not-happen | 0 acquire nil ok nil / 0 release nil fail :not-held              | 0
+    owner-mutex  | 0 acquire nil ok nil / 0 release nil fail :refused / 0 release nil ok nil             | 0
+    mutex        | 0 acquire nil ok nil / 0 release nil fail :refused / 0 release nil fail :not-held     | 1
+    mutex        | 0 acquire nil ok nil / 1 release nil fail :not-held                                   | 0
+    owner-mutex  | 0 acquire nil ok nil / 1 release nil fail :not-held                                   | 0
+    mutex        | 0 acquire nil ok nil / 0 release nil ok nil / 1 acquire nil ok nil / 0 release nil fail :not-held         | 0
+    mutex        | 0 acquire nil ok nil / 0 release nil info :timeout / 1 acquire nil ok nil / 0 release nil fail :not-held  | 0
+    owner-mutex  | 0 acquire nil ok nil / 0 release nil info :timeout / 1 acquire nil ok nil / 0 release nil fail :not-held  | 0
+    mutex        | 0 acquire nil info :timeout / 1 acquire nil ok nil / 0 release nil fail :not-held     | 0
+    owner-mutex  | 0 acquire nil fail :lock-held / 0 acquire nil ok nil                                  | 0
+"#;
+
+#[test]
+fn check_counts_a_failure_only_if_it_is_evidence() {
+    for cells in rows(FAILURES) {
+        let output = check_text(&sequential(cells[1]), &format!("--model {}", cells[0]));
+        let status = cells[2].parse().ok();
+        assert_eq!(output.status.code(), status, "{cells:?}: {output:?}");
+    }
+}
+
 /// Columns: the options, a whole file with ` / ` between its lines, the exit status, and a part of the output.
 const FILES: &str = r#"
     --model mutex        | process,type,f,key                                   | 3 | the history is empty
     --model mutex        | []                                                   | 3 | the history is empty
     --model transactions | ; only a comment                                     | 3 | the history is empty
-    --model mutex        | process,type,f / 0,invoke,acquire / 0,info,acquire   | 3 | nothing to check
-    --model register     | process,type,f / 0,invoke,read / 0,fail,read         | 0 | No operation succeeded
+    --model mutex        | process,type,f / 0,invoke,acquire / 0,info,acquire   | 2 | no operation succeeded
+    --model register     | process,type,f / 0,invoke,read / 0,fail,read         | 2 | no operation succeeded
     --format edn         | {:process 0 :type :invoke :value [[:r :x]]} / {:process 0 :type :ok :value [[:r :x nil]]} | 0 | valid
     --format edn         | {:process 0 :type :invoke :value [[:r :x]]} / {:process 0 :type :ok :value [[:r :x]]}     | 3 | what list :x held
     --format edn         | {:process 0 :type :invoke :value [[:append 1 1]]} / {:process 0 :type :fail} | 2 | no transaction succeeded
@@ -536,7 +691,7 @@ const FILES: &str = r#"
     --format csv         | process,type,f,value / 0,invoke,write,1 / 0,ok,write, / 0,invoke,read, / 0,ok,read,#N/A   | 3 | an error of a spreadsheet
     --format csv         | process,type,f,value / 0,invoke,write,1e+20 / 0,ok,write, / 0,invoke,read, / 0,ok,read,1e+20 | 0 | valid
     --format csv         | process,type,f,value / 0,invoke,write,1.88244e+15 / 0,ok,write,                           | 3 | rounded
-    --format csv         | process,type,f,value,time / 0,invoke,write,1,1.7e+18 / 0,ok,write,1,1.8e+18               | 0 | valid
+    --format csv         | process,type,f,value,time / 0,invoke,write,1,1.7e+18 / 0,ok,write,1,1.8e+18               | 2 | no read succeeded
     --format csv         | process,type,f,value,time / 0,invoke,write,1,1.7E+18 / 0,ok,write,1,1.7E+18               | 3 | line 3: `time` has 1.7E+18
     --model mutex        | process,type,f,time / 0,invoke,acquire,1.7981234567890124e+18 / 0,ok,acquire,1.7981234568e+18 | 0 | valid
     --format edn         | {:process 0 :type :invoke :key :a :value [[:append 1 1]]} / {:process 0 :type :ok :key :a :value [[:append 1 1]]} / {:process 0 :type :invoke :key :b :value [[:r 1 []]]} / {:process 0 :type :ok :key :b :value [[:r 1 []]]} | 3 | line 3: an earlier `txn` uses list 1
@@ -666,7 +821,7 @@ fn check_accepts_input_within_the_memory_limit() {
     let event = |index: usize| {
         let (kind, time) = (["invoke", "ok"][index % 2], 1_000_000_000 + index);
         format!(
-            "{{:index {index}, :time {time}, :type :{kind}, :process 0, :f :write, :value 1}}\n"
+            "{{:index {index}, :time {time}, :type :{kind}, :process 0, :f :read, :value nil}}\n"
         )
     };
     let text: String = (0..60_000).map(event).collect();

@@ -3,6 +3,7 @@
 
 mod call;
 mod expiry;
+mod losses;
 mod model;
 mod refusal;
 mod specification;

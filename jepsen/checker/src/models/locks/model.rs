@@ -6,6 +6,7 @@ use strum::IntoStaticStr;
 
 use super::call::{Action, Grant, LockCall, Returned, TimedLockCall};
 use super::expiry::{deadline_ns, expirations};
+use super::losses::Losses;
 use super::refusal::LockHolder;
 use super::specification::LockSpecification;
 use crate::lock_operation::{
@@ -27,7 +28,9 @@ use crate::{History, Malformed, Model, Operation, OperationId, Problem, Value};
 /// | `release` | `token_stale`, `not_held` | the holder did not have the lock, or fewer permits |
 /// | `release`, `renew`, `revoke` | `lease_ended`, `lease_not_found` | the lease had no lock |
 ///
-/// A release that answers `was_held: false` also proves that the holder did not have the lock.
+/// A release that answers `was_held: false` also proves that the holder did not have the lock. With
+/// [`ObservationOfLoss`](crate::FailMeaning::ObservationOfLoss), the only errors that are checked are a release's
+/// `not_held`, `lease_ended` and `lease_not_found`.
 #[derive(Clone, Copy, Debug, IntoStaticStr, PartialEq, Eq)]
 #[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum Locks {
@@ -67,6 +70,18 @@ impl Locks {
 
     fn is_fenced(self) -> bool {
         !matches!(self, Locks::Mutex | Locks::OwnerMutex)
+    }
+
+    pub(in crate::models) fn has_grant(history: &History) -> Result<bool, Malformed> {
+        let mut reader = LockReader::new(history);
+        for operation in history.operations() {
+            if reader.read(operation)?.is_some_and(|it| {
+                it.function == LockFunction::Acquire && matches!(it.answer, LockAnswer::Ok { .. })
+            }) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn read(
@@ -141,16 +156,22 @@ impl Model for Locks {
         };
         let mut calls = Vec::with_capacity(operations.len());
         let mut has_tokens = false;
+        let mut losses = Losses::new(*self, history);
         for &id in operations {
             let operation = history.operation(id);
-            let read = self.read(history, &mut reader, operation)?;
+            let mut read = self.read(history, &mut reader, operation)?;
             let deadline_ns = match read.function {
                 LockFunction::Acquire | LockFunction::Renew if self.is_leased() => {
                     deadline_ns(history, &read)?
                 }
                 _ => 0,
             };
-            let Some(has_failed) = has_failed(history, operation) else {
+            let has_failed = if let Some(loss) = losses.find(&read) {
+                read.answer = loss;
+                true
+            } else if let Some(has_failed) = has_failed(history, operation) {
+                has_failed
+            } else {
                 continue;
             };
             let mut modes = read.locks.iter().filter_map(|lock| lock.mode);
