@@ -42,6 +42,15 @@ pub(crate) fn duration_argument(duration: Duration) -> String {
     text.replace(' ', "")
 }
 
+pub(crate) fn quote_for_shell(word: &str) -> String {
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_./:,=".contains(letter);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}
+
 pub(crate) fn random_seed() -> u64 {
     rand::random_range(0..1 << 32)
 }

@@ -23,6 +23,7 @@ mod children;
 mod clients;
 mod cluster;
 mod command;
+mod environment;
 mod gap;
 mod history;
 mod list;

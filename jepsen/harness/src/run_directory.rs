@@ -87,7 +87,7 @@ pub(crate) struct RunDescription {
     pub(crate) time_ms: u64,
     /// How long operations continued after everything was healed.
     pub(crate) recovery_ms: u64,
-    /// The environment variables that affect the run, as shell assignments.
+    /// The environment variables that affect the run, as shell assignments without an adapter's values.
     #[serde(default)]
     pub(crate) environment: Vec<String>,
     /// The shell command that repeats the run.

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::arguments::SelfTestArguments;
 use crate::children::{bind_to_this_thread, this_program};
 use crate::command::{self, duration_argument, message, random_seed};
-use crate::run::PLANTED_BUG;
+use crate::environment::PLANTED_BUG;
 use crate::run_directory::{RESULTS, Results, RunDirectory, RunVerdict};
 
 /// The output of `--version` contains this text if the build has planted bugs.

@@ -21,6 +21,7 @@ use jepsen_checker::{FailMeaning, History, OperationOutcome, html};
 
 use crate::arguments::ReportArguments;
 use crate::command::{self, message};
+use crate::environment;
 use crate::run_directory::{
     CLUSTER, CheckResult, ClusterSample, FaultOutcome, FaultRecord, HISTORY, NEMESIS, NODES,
     REPORT, RESULTS, RUN, Results, RunDescription, RunDirectory, RunVerdict, VIOLATION,
@@ -67,13 +68,14 @@ struct Sources {
 
 impl Sources {
     fn read(directory: &RunDirectory) -> Result<Self> {
-        let run: RunDescription = directory.read(RUN).with_context(|| {
+        let mut run: RunDescription = directory.read(RUN).with_context(|| {
             let folder = directory.root().display();
             format!("{folder} is not the output directory of a run: {RUN} cannot be read")
         })?;
         if run.version != 1 {
             bail!("{RUN} has the unknown version {}", run.version);
         }
+        environment::hide_stored_values(&mut run);
         let mut problems = Vec::new();
         let mut problem = |name: &str, error: &dyn ToString| {
             problems.push(format!("{name} cannot be read: {}", error.to_string()));
@@ -221,10 +223,11 @@ fn facts(run: &RunDescription) -> Vec<(&'static str, String)> {
         *node += &format!(" ({endpoint})");
     }
     let spares = (run.spare_clients > 0).then(|| format!("up to {}", run.spare_clients));
+    let mut variables = run.environment.iter().map(|it| environment::name_of(it));
     let mut facts = vec![
         ("system", run.system_version.clone().unwrap_or_default()),
         ("binary", run.binary.clone()),
-        ("environment", run.environment.join(" ")),
+        ("environment variables", variables.join(", ")),
         ("nodes", nodes.join(", ")),
         ("keys", run.keys.join(", ")),
         (

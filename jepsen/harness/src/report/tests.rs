@@ -227,6 +227,25 @@ fn page_escapes_text_from_outside() {
 }
 
 #[test]
+fn page_hides_the_values_of_the_environment_that_an_earlier_release_stored() {
+    let folder = run_folder("valid", 1);
+    let directory = RunDirectory::open(folder.path());
+    let mut run: RunDescription = directory.read(RUN).unwrap();
+    let stored = [
+        "PALISADE_PLANTED_BUG=stale",
+        "DSN='Pwd=made-up; a=b'",
+        "KEY=\"$KEY\"",
+    ];
+    run.environment = stored.map(String::from).into();
+    run.command = format!("{} palisade-jepsen run --prefix=a", stored.join(" "));
+    directory.write(RUN, &run).unwrap();
+    let page = page(&folder).replace("&#34;", "\"");
+    assert!(!page.contains("made-up"));
+    let command = r#">PALISADE_PLANTED_BUG=stale DSN="${DSN?}" KEY="${KEY?}" palisade-jepsen run --prefix=a<"#;
+    assert_order(&page, &[command, ">PALISADE_PLANTED_BUG, DSN, KEY<"]);
+}
+
+#[test]
 fn page_of_a_killed_run_has_no_verdict() {
     let folder = run_folder("valid", 20);
     fs::remove_file(folder.path().join(RESULTS)).unwrap();

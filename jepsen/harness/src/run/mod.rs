@@ -9,7 +9,6 @@ mod chosen_trials;
 mod clients;
 mod clock_jump;
 mod drive;
-mod environment;
 mod interrupt;
 mod limits;
 mod remote;
@@ -31,7 +30,8 @@ use tokio::time::Instant;
 use crate::analysis::{Reach, Recorded, RunRecord, Scope, analyze, check_names};
 use crate::arguments::RunArguments;
 use crate::cluster::Cluster;
-use crate::command::{duration_argument, message, random_seed};
+use crate::command::{duration_argument, message, quote_for_shell, random_seed};
+use crate::environment;
 use crate::machine::allow_open_files;
 use crate::nemesis::{self, Fault, Library};
 use crate::report;
@@ -47,9 +47,6 @@ use crate::workload::{self, LongHoldsOutcome, Shared, Workload};
 use chosen_faults::choose_faults;
 use chosen_trials::choose_trials;
 use limits::{Limits, Phase, RECOVERY};
-
-/// The environment variable that selects the bug in `palisaded-planted`.
-pub(crate) const PLANTED_BUG: &str = "PALISADE_PLANTED_BUG";
 
 pub(crate) async fn run(arguments: &RunArguments) -> Result<u8> {
     if let Some(file) = &arguments.junit {
@@ -462,7 +459,7 @@ impl Plan {
             words.extend(["--trial".to_owned(), trial.clone()]);
             words.extend(["--repeat".to_owned(), duration_argument(self.limits.search)]);
         }
-        let mut command = environment::assignments(&self.system);
+        let mut command = environment::assignments(self.system.adapter());
         command.extend(words.iter().map(|word| quote_for_shell(word)));
         command.join(" ")
     }
@@ -485,7 +482,7 @@ impl Plan {
             rate: self.rate,
             time_ms: ms(self.limits.time),
             recovery_ms: ms(RECOVERY),
-            environment: environment::assignments(&self.system),
+            environment: environment::assignments(self.system.adapter()),
             command: self.command(arguments),
             harness_version: env!("CARGO_PKG_VERSION").to_owned(),
             started_unix_ms: unix_ms(),
@@ -541,15 +538,6 @@ fn unix_ms() -> u64 {
 
 fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-fn quote_for_shell(word: &str) -> String {
-    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_./:,=".contains(letter);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
 }
 
 fn default_folder(plan: &Plan) -> String {

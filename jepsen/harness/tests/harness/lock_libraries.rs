@@ -60,7 +60,10 @@ fn a_trial_hits_its_round_trip_and_tells_the_story() {
     let run = run_library("two-steps", trial);
     run.must_end(1, "delayed in round trip 2 of its release");
     run.must_end(1, "cause: a late release by client 0");
-    run.must_end(1, "To replay this trial: LIBRARY=two-steps palisade-jepsen");
+    run.must_end(
+        1,
+        r#"To replay this trial: LIBRARY="${LIBRARY?}" palisade-jepsen"#,
+    );
     run_library("two-steps", &trial.replace('2', "1")).must_end(0, "1 of 1 trials");
     run_library("plain", trial).must_end(2, "too few round trips");
     run_library("plain", "--trial holder").must_end(3, "there is no trial");

@@ -282,6 +282,68 @@ fn run_quotes_the_mistake_of_an_adapter() {
     run.must_end(2, "`type` must be");
 }
 
+#[test]
+fn run_records_no_value_of_its_environment_and_can_be_repeated() {
+    let project = temporary_folder();
+    new_adapter(project.path());
+    // A mistake of the adapter ends the run early, and puts the command into JUnit.
+    let mistake = r#""type": "yes" if all(__import__("os").getenv(it) for it in ("MYSQL_PWD", "DB_DSN", "MODE")) else "ok""#;
+    edit(
+        &project.path().join("my-adapter"),
+        &[(r#""type": "ok""#, mistake)],
+    );
+    let variables = [
+        ("MYSQL_PWD", "made-up"),
+        ("DB_DSN", "Uid=me; Pwd=made-up"),
+        ("MODE", "https://db/?token=made-up"),
+    ];
+    let folder = temporary_folder();
+    let arguments =
+        "--system ./my-adapter --nemesis none --nodes 1 --clients 2 --time 60s --junit junit.xml";
+    let mut command = run_command(arguments, folder.path());
+    let output = command
+        .envs(variables)
+        .current_dir(&project)
+        .output()
+        .unwrap();
+    let run = Run { output, folder };
+    run.must_end(2, "`type` must be");
+    let files = ["run.json", "report.html"].map(|name| run.folder.path().join(name));
+    let files = files.into_iter().chain([project.path().join("junit.xml")]);
+    let texts = files.map(|file| std::fs::read_to_string(file).unwrap());
+    for text in texts.chain([run.words()]) {
+        assert!(
+            text.contains("${MYSQL_PWD?}") && !text.contains("made-up"),
+            "{text}"
+        );
+    }
+
+    let programs = Path::new(env!("CARGO_BIN_EXE_palisade-jepsen"))
+        .parent()
+        .unwrap();
+    let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
+    let mut shell = Command::new("sh");
+    shell.args(["-c", run.json("run.json")["command"].as_str().unwrap()]);
+    shell
+        .envs(variables)
+        .env("PATH", path)
+        .current_dir(&project);
+    let repeated = shell.output().unwrap();
+    assert!(
+        String::from_utf8_lossy(&repeated.stdout).contains("`type` must be"),
+        "{repeated:?}"
+    );
+    let unset = shell.env_remove("DB_DSN").output().unwrap();
+    assert!(
+        !unset.status.success() && unset.stdout.is_empty(),
+        "{unset:?}"
+    );
+    assert!(
+        String::from_utf8_lossy(&unset.stderr).contains("DB_DSN"),
+        "{unset:?}"
+    );
+}
+
 /// Lists all processes: the id, the parent's id, the state as `ps` shows it, and the command line.
 fn processes() -> Vec<(u32, u32, char, String)> {
     let inspect = |folder: PathBuf| {
