@@ -2,12 +2,26 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, ensure};
 use itertools::Itertools;
 use jepsen_checker::format::{Format, has_csv_header};
 use jepsen_checker::{History, Operation, Value};
 
 use crate::arguments::Model;
+
+/// Rejects Jepsen's `history.txt`, whose lines are `PROCESS :TYPE :F VALUE`, possibly after an index.
+pub(super) fn refuse_jepsen_text(input: &[u8]) -> Result<()> {
+    let mut lines = input.trim_ascii_start().split(|byte| *byte == b'\n');
+    let line = String::from_utf8_lossy(lines.next().unwrap_or_default());
+    let is_process = |word: &&str| *word == ":nemesis" || word.parse::<u64>().is_ok();
+    let mut words = line.split_whitespace();
+    let has_process = words.take_while_ref(is_process).count() > 0;
+    ensure!(
+        !(has_process && matches!(words.next(), Some(":invoke" | ":ok" | ":fail" | ":info"))),
+        "this is Jepsen's history.txt, a summary for people. Check history.edn from the same directory instead"
+    );
+    Ok(())
+}
 
 /// Guesses the format by the first characters that are not spaces, or by a CSV header.
 pub(crate) fn format(input: &[u8]) -> Result<Format> {

@@ -133,6 +133,7 @@ fn check_file(arguments: &CheckArguments, file: &Path) -> Result<Checked> {
     let started = Instant::now();
     let limit = MemoryLimit::new(arguments.memory_mib);
     let input = read(file, limit)?;
+    detect::refuse_jepsen_text(&input)?;
     let format = match arguments.format {
         Some(format) => format,
         None => detect::format(&input)?,

@@ -707,6 +707,27 @@ fn check_reads_or_refuses_whole_files() {
     }
 }
 
+#[test]
+fn check_points_from_the_text_history_of_jepsen_to_the_edn() {
+    for text in [
+        "0\t:invoke\t:read\tnil\n",
+        "\n:nemesis  :info  :start  nil\n",
+        "0  3  :invoke  :write  1\n",
+    ] {
+        for options in ["", "--format edn", "--format etcd"] {
+            assert_said(&check_text(text, options), 3, &["Check history.edn"]);
+        }
+    }
+    for text in [
+        "INFO  jepsen.util - 0\t:invoke\t:read\tnil\nINFO  jepsen.util - 0\t:ok\t:read\tnil\n",
+        "{:process 0 :type :invoke :f :read}\n{:process 0 :type :ok :f :read :value nil}\n",
+        "3 nodes\nprocess,type,f,value\n0,invoke,read,\n0,ok,read,\n",
+        "process\ttype\tf\tvalue\n0\t:invoke\t:read\tnil\n0\t:ok\t:read\tnil\n",
+    ] {
+        assert_said(&check_text(text, ""), 0, &[]);
+    }
+}
+
 /// Columns: the model, a column of a table, its cells in two acquires, the exit status, and a part of the output. With
 /// `fenced-mutex`, the first holder releases the lock.
 const CELLS: &str = r"
