@@ -72,7 +72,7 @@ pub(crate) struct RunDescription {
     pub(crate) system_version: Option<String>,
     pub(crate) binary: String,
     pub(crate) workload: String,
-    /// The value of `--nemesis`.
+    /// The value of `--nemesis`. For a replay, the trial's fault.
     pub(crate) nemeses: Vec<String>,
     /// The names of the first members.
     pub(crate) nodes: Vec<String>,

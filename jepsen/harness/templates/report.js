@@ -1,7 +1,6 @@
 (() => {
-  const copy = document.querySelector("[data-tool=copy]");
-  copy.addEventListener("click", () => {
-    const command = document.querySelector(".command code");
+  for (const copy of document.querySelectorAll("[data-tool=copy]")) copy.addEventListener("click", () => {
+    const command = copy.closest(".command").querySelector("code");
     // Pages that are opened from a file may have no clipboard.
     const select = () => { getSelection().selectAllChildren(command); copy.textContent = "selected"; };
     if (!navigator.clipboard) return select();

@@ -60,14 +60,18 @@ pub(super) fn check(
         missing.push(Gap::new(GapKind::NothingToJudge, words));
     }
     let trials = (100 * covered).checked_div(total);
-    let trials = trials.map(|percent| format!("{covered} of {total} trials ({percent}%) and "));
+    let trials = trials.map(|percent| format!("{covered} of {total} trials ({percent}%)"));
     let promise = "the run could have failed: locks or keys were used before and after the planned faults, every node \
                    served, and the nodes shared locks or keys";
     let faults = &recorded.scope.faults;
     let counted = faults.iter().filter(|it| recorded.is_counted(it)).count();
     let (verdict, mut explanation) = if missing.is_empty() {
-        let (trials, all) = (trials.unwrap_or_default(), faults.len());
-        let words = format!("{trials}{counted} of {all} faults covered");
+        let random = format!("{counted} of {} faults", faults.len());
+        let words = match trials {
+            Some(trials) if faults.is_empty() => format!("{trials} covered"),
+            Some(trials) => format!("{trials} and {random} covered"),
+            None => format!("{random} covered"),
+        };
         (RunVerdict::Valid, words)
     } else {
         let words = missing.iter().map(|gap| &gap.words).join("; ");

@@ -46,7 +46,7 @@ use crate::run_directory::{
     FaultRecord, NODES_CHECK, Results, RunCount, RunVerdict, TrialCount,
 };
 use crate::system::{Feature, LockEvent};
-use crate::workload::trials::{HANDOFFS, TRIALS};
+use crate::workload::trials::{HANDOFFS, TRIALS, injected_faults};
 use crate::workload::{LongHoldsOutcome, Uncovered, Workload};
 use catalog::Check;
 pub(crate) use catalog::check_names;
@@ -198,7 +198,7 @@ pub(crate) fn analyze(run: &RunRecord<'_>) -> Result<Analysis, Malformed> {
         why,
         checks,
         operations: count_operations(history),
-        faults: count_faults(recorded),
+        faults: count_faults(recorded, history),
         states,
         trials: recorded.trials,
         runs,
@@ -413,16 +413,25 @@ fn keep_operations(
     History::new(events.map(|(_, event)| event.clone()), fail_meaning)
 }
 
-fn count_faults(recorded: &Recorded) -> Vec<FaultCount> {
+/// A search has its own count of trials, so the faults of trials are listed only for a replay.
+fn count_faults(recorded: &Recorded, history: &History) -> Vec<FaultCount> {
+    let scope = &recorded.scope;
+    let of_trials = scope.is_replay.then(|| injected_faults(history));
+    let of_trials = of_trials.iter().flatten().map(|fault| {
+        let mut runs = scope.trials.iter().flatten();
+        let is_covered = runs.any(|it| it.is_covered && fault.lock.as_str() == Some(&it.lock));
+        (&fault.record, is_covered)
+    });
+    let random = scope.faults.iter().map(|it| (it, recorded.is_counted(it)));
     let mut counts: BTreeMap<(&str, &str), FaultCount> = BTreeMap::new();
-    for fault in &recorded.scope.faults {
+    for (fault, is_counted) in random.chain(of_trials) {
         let key = (&*fault.group, &*fault.fault);
         let count = counts.entry(key).or_insert_with(|| FaultCount {
             fault: fault.fault.clone(),
             group: fault.group.clone(),
             ..FaultCount::default()
         });
-        *count.counted.get_or_insert(0) += u64::from(recorded.is_counted(fault));
+        *count.counted.get_or_insert(0) += u64::from(is_counted);
         match fault.outcome {
             FaultOutcome::Installed => count.installed += 1,
             FaultOutcome::Skipped => count.skipped += 1,

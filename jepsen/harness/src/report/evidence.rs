@@ -26,7 +26,7 @@ pub(super) struct Evidence<'r> {
 pub(super) struct EventRow {
     pub(super) line: u64,
     pub(super) time: String,
-    pub(super) process: String,
+    pub(super) actor: String,
     pub(super) kind: &'static str,
     pub(super) text: String,
     pub(super) is_evidence: bool,
@@ -77,11 +77,11 @@ impl<'r> Evidence<'r> {
             .filter(is_related);
         let mut shown: BTreeSet<usize> = own.iter().copied().take(EVENTS_BEFORE).collect();
         shown.extend(before.take(EVENTS_BEFORE).chain(after.take(EVENTS_AFTER)));
-        let row = |index: usize| EventRow::new(events, index, own.contains(&index));
+        let row = |index: usize| EventRow::new(sources, events, index, own.contains(&index));
         Some(Evidence {
             check,
             time_ns,
-            circumstances: circumstances(sources, begin_ns, time_ns),
+            circumstances: circumstances(sources, &own_locks, begin_ns, time_ns),
             events: shown.into_iter().map(row).collect(),
         })
     }
@@ -89,7 +89,7 @@ impl<'r> Evidence<'r> {
 
 impl EventRow {
     /// The row of an answer repeats its request, so that each row can be read alone.
-    fn new(events: &[Event], index: usize, is_evidence: bool) -> Self {
+    fn new(sources: &Sources, events: &[Event], index: usize, is_evidence: bool) -> Self {
         let event = &events[index];
         let is_answer = event.client().is_some() && event.kind != EventKind::Invoke;
         let request = events[..index]
@@ -111,13 +111,19 @@ impl EventRow {
         if let Some(result) = event.error.as_ref().or(has_value.then_some(&event.value)) {
             text += &format!(" → {}", brief(result));
         }
+        // A story names clients, and the findings and the history name processes.
+        let actor = match event.client().map(|it| (sources.client_of(it), it)) {
+            Some((client, process)) if client == process => format!("client {client}"),
+            Some((client, process)) => format!("client {client} (process {process})"),
+            None => event.process.to_string(),
+        };
         EventRow {
             line: event.line,
             time: seconds_text(event.time_ns.unwrap_or(0)),
-            process: match &request.node {
-                Some(node) if is_answer => format!("{node} to {}", event.process),
-                Some(node) => format!("{} to {node}", event.process),
-                None => event.process.to_string(),
+            actor: match &request.node {
+                Some(node) if is_answer => format!("{node} to {actor}"),
+                Some(node) => format!("{actor} to {node}"),
+                None => actor,
             },
             kind: event.client().map_or("nemesis", |_| event.kind.into_str()),
             text,
@@ -126,11 +132,20 @@ impl EventRow {
     }
 }
 
-/// Describes the faults and the leader at `time_ns`, and the faults since `begin_ns`.
-fn circumstances(sources: &Sources, begin_ns: u64, time_ns: u64) -> String {
-    let faults = sources
-        .faults
+/// Describes the faults and the leader at `time_ns`, and the faults since `begin_ns`. A trial's fault concerns only its lock.
+fn circumstances(
+    sources: &Sources,
+    locks: &BTreeSet<Value>,
+    begin_ns: u64,
+    time_ns: u64,
+) -> String {
+    let of_trials = sources
+        .trial_faults
         .iter()
+        .filter(|it| locks.contains(&it.lock));
+    let faults = of_trials
+        .map(|it| &it.record)
+        .chain(&sources.faults)
         .filter(|fault| fault.outcome != FaultOutcome::Skipped);
     let begun: Vec<_> = faults.filter(|fault| fault.begin_ns <= time_ns).collect();
     let name = |fault: &&FaultRecord| format!("{} ({})", fault.fault, fault.target);

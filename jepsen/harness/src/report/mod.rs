@@ -26,6 +26,7 @@ use crate::run_directory::{
     CLUSTER, CheckResult, ClusterSample, FaultOutcome, FaultRecord, HISTORY, NEMESIS, NODES,
     REPORT, RESULTS, RUN, Results, RunDescription, RunDirectory, RunVerdict, VIOLATION,
 };
+use crate::workload::trials::{TrialFault, injected_faults};
 use evidence::{Evidence, evidence};
 use headline::Headline;
 pub(crate) use junit::{check_junit, write_junit};
@@ -62,6 +63,7 @@ struct Sources {
     results: Option<Results>,
     history: Option<History>,
     faults: Vec<FaultRecord>,
+    trial_faults: Vec<TrialFault>,
     samples: Vec<ClusterSample>,
     problems: Vec<String>,
 }
@@ -97,6 +99,7 @@ impl Sources {
             directory: directory.clone(),
             run,
             results: results.ok(),
+            trial_faults: history.as_ref().map(injected_faults).unwrap_or_default(),
             history: history.ok(),
             faults: faults.unwrap_or_default(),
             samples: samples.unwrap_or_default(),
@@ -127,6 +130,11 @@ impl Sources {
         let trial = check.findings.first()?.trial.as_ref();
         story.replay = trial.map(|trial| format!("{command} --trial {trial}"));
         Some(story)
+    }
+
+    /// A client gets a new process number after each unknown outcome.
+    fn client_of(&self, process: u64) -> u64 {
+        process % self.run.clients.max(1)
     }
 
     /// Returns the time of the last event or sample, but at least 1.

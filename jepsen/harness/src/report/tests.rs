@@ -184,6 +184,40 @@ fn evidence_shows_that_a_read_returned_nothing() {
 }
 
 #[test]
+fn story_evidence_and_timeline_agree_on_the_client() {
+    let folder = run_folder("invalid", 2);
+    let history = fs::read_to_string(folder.path().join(HISTORY)).unwrap();
+    // Of 7 clients, process 15 belongs to client 1.
+    let history = history.replace("\"process\":1", "\"process\":15");
+    fs::write(folder.path().join(HISTORY), history).unwrap();
+    let expected = [
+        "client 1 acquires",
+        "class=\"hold h1 ",
+        "<td>client 0</td>",
+        "<td>client 1 (process 15)</td>",
+    ];
+    assert_order(&page(&folder), &expected);
+}
+
+#[test]
+fn evidence_names_the_fault_of_a_trial_only_for_its_own_lock() {
+    for (lock, is_named) in [("lock/0", true), ("lock/9", false)] {
+        let folder = run_folder("invalid", 1);
+        let event = |f, value| json!({"process": "nemesis", "type": "info", "f": f, "key": lock, "value": value, "time": SECOND_NS / 20});
+        let mut history = fs::read_to_string(folder.path().join(HISTORY)).unwrap();
+        history += &format!(
+            "{}\n{}\n",
+            event("trial", "holder,rival/1.hold.1/pause-long"),
+            event("trial-fault", "client 0 is paused")
+        );
+        fs::write(folder.path().join(HISTORY), history).unwrap();
+        let page = page(&folder);
+        assert!(page.contains(">pause-long: client 0 is paused</text>"));
+        assert_eq!(page.contains("pause-long (client 0 is paused)"), is_named);
+    }
+}
+
+#[test]
 fn headline_of_an_unknown_run_has_the_first_reason() {
     let folder = run_folder("unknown", 1);
     let directory = RunDirectory::open(folder.path());

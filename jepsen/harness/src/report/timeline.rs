@@ -111,11 +111,12 @@ impl Timeline {
             ..Timeline::default()
         };
         timeline.ticks = timeline.time_ticks();
-        timeline.add_faults(&sources.faults);
+        let of_trials = sources.trial_faults.iter().map(|it| &it.record);
+        timeline.add_faults(sources.faults.iter().chain(of_trials));
         timeline.add_cluster(&sources.samples);
         if let Some(history) = &sources.history {
             timeline.add_latency(history);
-            timeline.add_locks(history, holds, evidence);
+            timeline.add_locks(sources, history, holds, evidence);
         }
         timeline
     }
@@ -201,7 +202,7 @@ impl Timeline {
         lane.spans = spans;
     }
 
-    fn add_faults(&mut self, faults: &[FaultRecord]) {
+    fn add_faults<'f>(&mut self, faults: impl Iterator<Item = &'f FaultRecord>) {
         let mut groups: BTreeMap<&str, Vec<Span>> = BTreeMap::new();
         for fault in faults {
             let outcome = fault.outcome;
@@ -294,7 +295,13 @@ impl Timeline {
     }
 
     /// Adds the holders of all locks. Locks of a workload share a lane if they are not held at the same time.
-    fn add_locks(&mut self, history: &History, holds: &[Hold], evidence: &BTreeSet<u64>) {
+    fn add_locks(
+        &mut self,
+        sources: &Sources,
+        history: &History,
+        holds: &[Hold],
+        evidence: &BTreeSet<u64>,
+    ) {
         let is_evidence = |hold: &Hold| evidence.contains(&hold.line);
         let shown = holds.len().min(MAX_HOLDS);
         if shown < holds.len() {
@@ -336,7 +343,7 @@ impl Timeline {
         for (number, (workload, _, holds)) in lanes.iter().enumerate().take(MAX_LOCK_LANES) {
             let begins_group = number == 0 || lanes[number - 1].0 != *workload;
             let piece = |hold: &&Hold| {
-                let client = history.operation(hold.operation).client;
+                let client = sources.client_of(history.operation(hold.operation).client);
                 let mut class = format!("hold h{} {}", client % 6, hold.end);
                 if is_evidence(hold) {
                     class += " evidence";

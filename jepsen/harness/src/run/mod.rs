@@ -42,7 +42,7 @@ use crate::run_directory::{
 use crate::system::palisade::applied_log;
 use crate::system::remote::Remote;
 use crate::system::{self, Feature, LockEvent, System};
-use crate::workload::trials::{Agenda, Trial};
+use crate::workload::trials::{Agenda, Trial, fault_name};
 use crate::workload::{self, LongHoldsOutcome, Shared, Workload};
 use chosen_faults::choose_faults;
 use chosen_trials::choose_trials;
@@ -472,7 +472,11 @@ impl Plan {
             system_version: Some(self.system.version.clone()),
             binary: self.system.program.display().to_string(),
             workload: self.workload.to_owned(),
-            nemeses: self.nemesis.clone(),
+            nemeses: match &arguments.trial {
+                // In a replay, `--nemesis` only decides which trials exist.
+                Some(trial) => vec![fault_name(trial).unwrap_or("none").to_owned()],
+                None => self.nemesis.clone(),
+            },
             nodes: (1..=self.nodes)
                 .map(|number| format!("n{number}"))
                 .collect(),

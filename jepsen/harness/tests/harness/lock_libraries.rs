@@ -64,8 +64,22 @@ fn a_trial_hits_its_round_trip_and_tells_the_story() {
         1,
         r#"To replay this trial: LIBRARY="${LIBRARY?}" palisade-jepsen"#,
     );
+    run.must_end(1, "faults: 1 delay-long\n");
+    assert_eq!(run.json("results.json")["faults"][0]["counted"], 1);
+    let page = std::fs::read_to_string(run.folder.path().join("report.html")).unwrap();
+    for part in [
+        "<dt>faults</dt><dd>delay-long</dd>",
+        "<td>delay-long</td>",
+        "class=\"fault installed\"",
+    ] {
+        assert!(page.contains(part), "{part}");
+    }
+    let buttons = page.matches(r#"</code></pre><button type="button" data-tool="copy">"#);
+    assert_eq!(buttons.count(), page.matches(r#"class="command""#).count());
     run_library("two-steps", &trial.replace('2', "1")).must_end(0, "1 of 1 trials");
-    run_library("plain", trial).must_end(2, "too few round trips");
+    let missed = run_library("plain", trial);
+    missed.must_end(2, "too few round trips");
+    missed.must_end(2, "faults: none");
     run_library("plain", "--trial holder").must_end(3, "there is no trial");
 }
 

@@ -8,6 +8,7 @@
 mod agenda;
 mod combinations;
 mod fault;
+mod injected;
 mod outage;
 mod pool;
 mod space;
@@ -36,6 +37,7 @@ use crate::system::Feature;
 pub(crate) use agenda::Agenda;
 use agenda::{End, Outcome};
 pub(crate) use fault::{FAULT_BEGINS, FAULT_ENDS, SERVER_FAULT};
+pub(crate) use injected::{TrialFault, fault_name, injected_faults};
 use pool::Pool;
 use space::Call;
 pub(crate) use space::{FaultKind, Trial};
