@@ -61,7 +61,7 @@ use crate::status::last_hour::LastHour;
 use crate::status::node_details::NodeDetails;
 use crate::status::oldest_lock::OldestLock;
 use crate::status::verdicts::Verdicts;
-use crate::telemetry::metrics::{Exposition, measure_response};
+use crate::telemetry::metrics::{Exposition, RequestMetrics};
 use crate::telemetry::traces::{Sampling, record_response, request_span};
 
 pub type App = Arc<Shared>;
@@ -78,6 +78,7 @@ pub struct Shared {
     /// `None` if requests may have any `Host`.
     pub own_hosts: Option<OwnHosts>,
     exposition: Exposition,
+    request_metrics: RequestMetrics,
     oldest_lock: OldestLock,
     auth: Arc<Auth>,
     details: Arc<NodeDetails>,
@@ -93,6 +94,7 @@ impl Shared {
             record: OnceLock::new(),
             own_hosts: None,
             exposition,
+            request_metrics: RequestMetrics::default(),
             oldest_lock: OldestLock::default(),
             last_hour: LastHour::default(),
             auth,
@@ -318,7 +320,8 @@ async fn observe_request(
         response.headers_mut().insert(LEADER_HEADER, leader);
     }
     record_response(&span, &response);
-    measure_response(route.as_ref(), began.elapsed(), &response);
+    app.request_metrics
+        .measure(route.as_ref(), began.elapsed(), &response);
     response
 }
 

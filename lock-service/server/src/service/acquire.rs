@@ -24,7 +24,6 @@ use crate::connections::presence::Presence;
 use crate::http::bodies;
 use crate::http::problem::{Failure, refused, unavailable};
 use crate::replica::waiters::WaitOutcome;
-use crate::telemetry::metrics::measure_acquire;
 
 /// How often the leases of waiting requests are renewed.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(WAIT_WITHOUT_CLIENT_MS / 3);
@@ -125,7 +124,8 @@ impl Service {
             // `propose_timeout`. The delivery ends as if its client had disconnected.
             _ = leader_losses.changed(), if can_move => Err(must_wait_elsewhere()),
         };
-        measure_acquire(asker.principal.as_ref(), began.elapsed(), in_queue);
+        self.acquire_metrics
+            .measure(&asker.principal, began.elapsed(), in_queue);
         let failure = match answer {
             Ok(Answer::Granted(granted, position)) => {
                 delivery.finish();

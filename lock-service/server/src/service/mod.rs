@@ -41,6 +41,7 @@ use crate::http::problem::{Failure, refused};
 use crate::replica::machine::LockMachine;
 use crate::replica::model_raise::LOWEST_SERVED;
 use crate::replica::waiters::Waiters;
+use crate::telemetry::metrics::AcquireMetrics;
 use crate::telemetry::traces::current_context;
 use crate::throttle::{Throttles, is_heavy};
 
@@ -75,6 +76,7 @@ pub struct Service {
     last_catch_up: tokio::sync::Mutex<Option<authenticate::CatchUp>>,
     pub backups: Arc<Semaphore>,
     pub memory_limit: MemoryLimit,
+    acquire_metrics: AcquireMetrics,
     stopping: CancellationToken,
 }
 
@@ -101,6 +103,7 @@ impl Service {
             last_catch_up: tokio::sync::Mutex::new(None),
             backups: Arc::new(Semaphore::new(MAX_BACKUPS)),
             memory_limit,
+            acquire_metrics: AcquireMetrics::default(),
             stopping,
         }
     }

@@ -2,14 +2,16 @@
 //!
 //! Labels are routes, statuses, error codes, topics, members and names of access tokens, never lock names, owners or secrets.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ::metrics::{
-    Counter, Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
-    with_local_recorder,
+    Counter, Histogram, Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge,
+    histogram, with_local_recorder,
 };
 use axum::extract::MatchedPath;
+use axum::http::StatusCode;
 use axum::response::Response;
 use lock_api::{ClusterResponse, MemberView, Principal, Problem, Verdict};
 use lock_model::{EventKind, LockTable, Usage};
@@ -17,6 +19,7 @@ use metrics_exporter_prometheus::{
     BuildError, Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder,
 };
 use metrics_process::Collector;
+use parking_lot::Mutex;
 use tokio::task::{JoinError, spawn_blocking};
 
 use crate::cluster_clock::tokens_ahead;
@@ -390,13 +393,43 @@ pub fn measure_redis(command: &str, began: Instant, failed: bool) {
         .record(began.elapsed());
 }
 
-/// `in_queue` is the part of `total` in which the request waited for other holders.
-pub fn measure_acquire(principal: Option<&Principal>, total: Duration, in_queue: Option<Duration>) {
-    let name = || principal.map(Principal::to_string).unwrap_or_default();
-    let service = total.saturating_sub(in_queue.unwrap_or_default());
-    histogram!(SERVICE_SECONDS, "access_token" => name()).record(service);
-    if let Some(in_queue) = in_queue {
-        histogram!(QUEUE_SECONDS, "access_token" => name()).record(in_queue);
+/// The durations of acquires. Keeps its series, because finding one in the recorder costs more than recording.
+#[derive(Default)]
+pub struct AcquireMetrics(Mutex<BTreeMap<Option<Principal>, AcquireSeries>>);
+
+struct AcquireSeries {
+    service: Histogram,
+    queue: Option<Histogram>,
+}
+
+impl AcquireMetrics {
+    /// `in_queue` is the part of `total` in which the request waited for other holders.
+    pub fn measure(
+        &self,
+        principal: &Option<Principal>,
+        total: Duration,
+        in_queue: Option<Duration>,
+    ) {
+        let name = || {
+            principal
+                .as_ref()
+                .map(Principal::to_string)
+                .unwrap_or_default()
+        };
+        let mut all = self.0.lock();
+        let series = all
+            .entry(principal.clone())
+            .or_insert_with(|| AcquireSeries {
+                service: histogram!(SERVICE_SECONDS, "access_token" => name()),
+                queue: None,
+            });
+        series
+            .service
+            .record(total.saturating_sub(in_queue.unwrap_or_default()));
+        if let Some(in_queue) = in_queue {
+            let register = || histogram!(QUEUE_SECONDS, "access_token" => name());
+            series.queue.get_or_insert_with(register).record(in_queue);
+        }
     }
 }
 
@@ -411,13 +444,38 @@ pub fn without_access_tokens(rendered: &str) -> String {
 #[derive(Clone)]
 pub struct AnsweredProblem(pub Arc<Problem>);
 
-/// Counts a request to `route` with its response and duration.
-pub fn measure_response(route: Option<&MatchedPath>, duration: Duration, response: &Response) {
-    let route = route.map_or(NO_ROUTE, MatchedPath::as_str).to_owned();
-    let status = response.status().as_str().to_owned();
-    histogram!(HTTP_REQUEST_SECONDS, "route" => route.clone()).record(duration);
-    counter!(HTTP_REQUESTS, "route" => route, "status" => status).increment(1);
-    if let Some(AnsweredProblem(problem)) = response.extensions().get() {
-        counter!(REFUSALS, "code" => problem.code.as_str().to_owned()).increment(1);
+/// The counts and durations of HTTP requests, by route. Keeps its series like [`AcquireMetrics`].
+#[derive(Default)]
+pub struct RequestMetrics(Mutex<BTreeMap<String, RouteSeries>>);
+
+struct RouteSeries {
+    duration: Histogram,
+    by_status: BTreeMap<StatusCode, Counter>,
+}
+
+impl RequestMetrics {
+    pub fn measure(&self, route: Option<&MatchedPath>, duration: Duration, response: &Response) {
+        if let Some(AnsweredProblem(problem)) = response.extensions().get() {
+            counter!(REFUSALS, "code" => problem.code.as_str().to_owned()).increment(1);
+        }
+        let (route, status) = (
+            route.map_or(NO_ROUTE, MatchedPath::as_str),
+            response.status(),
+        );
+        let mut all = self.0.lock();
+        let series = match all.get_mut(route) {
+            Some(series) => series,
+            None => all.entry(route.to_owned()).or_insert(RouteSeries {
+                duration: histogram!(HTTP_REQUEST_SECONDS, "route" => route.to_owned()),
+                by_status: BTreeMap::new(),
+            }),
+        };
+        series.duration.record(duration);
+        let register = || counter!(HTTP_REQUESTS, "route" => route.to_owned(), "status" => status.as_str().to_owned());
+        series
+            .by_status
+            .entry(status)
+            .or_insert_with(register)
+            .increment(1);
     }
 }
