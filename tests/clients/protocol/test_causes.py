@@ -6,6 +6,7 @@ import contextlib
 import re
 import signal
 import ssl
+import subprocess
 import threading
 import time
 from collections.abc import Iterator
@@ -41,6 +42,12 @@ TEXTS = {
 }
 
 
+def thread_states(group: int) -> set[str]:
+    """The states of all threads of a process group."""
+    lines = subprocess.check_output(["ps", "-eL", "-o", "pgid=,state="], text=True).splitlines()
+    return {state for pgid, state in map(str.split, lines) if int(pgid) == group}
+
+
 class Holder:
     def __init__(self, user: User, client: Client) -> None:
         self.user, self.client = user, client
@@ -64,6 +71,8 @@ class Holder:
     @contextlib.contextmanager
     def paused(self, seconds: float) -> Iterator[None]:
         self.user.program.end(signal.SIGSTOP)
+        # Until one thread has taken the signal, the others go on.
+        eventually("the program has stopped", lambda: thread_states(self.user.program.process.pid) == {"T"})
         yield
         time.sleep(seconds)
         self.user.program.end(signal.SIGCONT)
