@@ -102,7 +102,7 @@ def test_range_with_more_than_one_page_leads_to_earlier_holds(cluster: ConsoleCl
     expect_texts(page, "Not loaded")
     page.get_by_role("button", name="Show earlier ones").click()
     expect(span_rows(page)).to_contain_text(["holder-1", "holder-0"])
-    expect(page.get_by_role("row", name="holder-2")).to_have_count(0)
+    expect(span_rows(page).filter(has_text="holder-2")).to_have_count(0)
     page.get_by_role("button", name="Show the latest").click()
     expect(span_rows(page)).to_contain_text(["holder-4", "holder-3", "holder-2"])
 
